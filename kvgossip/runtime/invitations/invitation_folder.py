@@ -16,6 +16,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from threading import Lock
 
 from kvgossip.security.invitation import InvitationError, Issued, State, Use, is_applicant, is_id
 from kvgossip.security.whole_file import sync_folder, write_whole
@@ -33,6 +34,8 @@ class InvitationFolder:
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / INVITATIONS
+        self._using = Lock()
+        """Who used an invitation is written after the rename. Whoever loses is to be told that name."""
 
     def make(self, now_s: float, lasts_s: float) -> Issued:
         """A new invitation. Also deletes the files of those that nobody needs to know any more.
@@ -62,17 +65,8 @@ class InvitationFolder:
 
     def use(self, id_: str, use: Use) -> Issued | None:
         """Use an open invitation, unless somebody else was faster. Returns what then became of it."""
-        issued = self.find(id_)
-        if issued is None or issued.state(use.at_s) is not State.OPEN:
-            return issued
-        used = self._path / f"{id_}.{use.applicant}"
-        try:
-            os.rename(self._path / id_, used)
-        except FileNotFoundError:
-            return self.find(id_)
-        sync_folder(self._path)
-        write_whole(used, issued.used_by(use).encode())
-        return issued.used_by(use)
+        with self._using:
+            return self._use(id_, use)
 
     def take_back(self, id_: str) -> Issued | None:
         """Let nobody use an invitation any more. Returns what then became of it."""
@@ -92,6 +86,19 @@ class InvitationFolder:
                 if issued is not None:
                     found.append(issued)
         return sorted(found, key=lambda issued: (-issued.made_s, issued.id))
+
+    def _use(self, id_: str, use: Use) -> Issued | None:
+        issued = self.find(id_)
+        if issued is None or issued.state(use.at_s) is not State.OPEN:
+            return issued
+        used = self._path / f"{id_}.{use.applicant}"
+        try:
+            os.rename(self._path / id_, used)
+        except FileNotFoundError:
+            return self.find(id_)
+        sync_folder(self._path)
+        write_whole(used, issued.used_by(use).encode())
+        return issued.used_by(use)
 
     def _make_folder(self) -> None:
         """For its owner alone. If root makes it, it belongs to the owner of the data directory."""

@@ -49,6 +49,19 @@ def test_of_many_applicants_at_once_one_gets_it(tmp_path: Path) -> None:
         assert len(winners) == 1
 
 
+def test_whoever_loses_at_a_node_is_told_who_has_won(tmp_path: Path) -> None:
+    count, folder = 12, InvitationFolder(tmp_path)
+    for _ in range(20):
+        issued, together = folder.make(0.0, HOUR_S), Barrier(count)
+
+        def use(number: int, id_: str = issued.id, together: Barrier = together) -> Use | None:
+            together.wait()
+            return folder.use(id_, Use(applicant(number), 1.0, f"n{number}", "::1")).use
+
+        with ThreadPoolExecutor(count) as pool:
+            assert len(set(pool.map(use, range(count)))) == 1
+
+
 def test_one_that_was_used_while_it_was_taken_back_is_one_of_both(tmp_path: Path) -> None:
     for number in range(200):
         folder, together = InvitationFolder(tmp_path), Barrier(2)
