@@ -13,7 +13,7 @@ from kvgossip.errors import StoreFullError
 from kvgossip.store.base import Batch
 from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
 from kvgossip.store.rocks.space import VALUES_BYTES_MIN
-from kvgossip.store.rocks.store import RocksStore
+from kvgossip.store.rocks.store import SHORT_PARTS, RocksStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key
 
@@ -31,6 +31,7 @@ class Background:
     def __init__(self, store: RocksStore, disk: Path) -> None:
         self.least_free = DISK_BYTES
         self._store, self._disk, self._stopped = store, disk, Event()
+        self._quiet_s = QUIET_S
         self._failure: BaseException | None = None
 
     @contextmanager
@@ -46,6 +47,19 @@ class Background:
                 thread.join()
         assert self._failure is None
 
+    def wait_for_space(self, wanted: float) -> None:
+        """Wait until ``wanted`` bytes are free.
+
+        Garbage that is little beside the free space waits for quiet. How much of it is left depends on when
+        the last compaction began, so quiet comes at once when the store says that the rest is that little.
+        """
+        until_s = time.monotonic() + RETURN_S
+        while (free := free_bytes(self._disk)) < wanted:
+            assert time.monotonic() < until_s, f"{free:,} of {wanted:,.0f} bytes are free"
+            if self._store.garbage_bytes <= (free - RESERVE_BYTES) // SHORT_PARTS:
+                self._quiet_s = 0.0
+            time.sleep(0.1)
+
     def _until_stopped(self, act: Callable[[], None]) -> None:
         try:
             while not self._stopped.wait(0.002):
@@ -54,7 +68,7 @@ class Background:
             self._failure = error
 
     def _compact(self) -> None:
-        if self._store.needs_compaction(quiet_s=QUIET_S):
+        if self._store.needs_compaction(quiet_s=self._quiet_s):
             self._store.compact()
 
     def _look(self) -> None:
@@ -94,11 +108,7 @@ def test_half_of_a_full_disk_can_be_deleted_and_its_space_returns(
             for start in range(0, len(deleted), 64):
                 names = deleted[start : start + 64]
                 commit(store, Batch([change(store, name, TOMBSTONE) for name in names]))
-            wanted = full_free + 0.8 * sum(sizes[name] for name in deleted)
-            until_s = time.monotonic() + RETURN_S
-            while free_bytes(disk) < wanted:
-                assert time.monotonic() < until_s, f"{free_bytes(disk):,} of {wanted:,.0f} bytes are free"
-                time.sleep(0.1)
+            background.wait_for_space(full_free + 0.8 * sum(sizes[name] for name in deleted))
         assert background.least_free >= RESERVE_BYTES
         assert all(store.get(key(name)) == TOMBSTONE for name in deleted)
         assert all(len(store.get(key(name)) or b"") == sizes[name] for name in list(sizes)[1::2])
@@ -125,8 +135,5 @@ def test_other_programs_can_use_up_the_reserve_and_compactions_go_on_when_they_g
             filler.unlink()
             for number in range(1, count):
                 commit(store, Batch([change(store, f"{number}", TOMBSTONE)]))
-            until_s = time.monotonic() + RETURN_S
-            while free_bytes(disk) < VALUES_BYTES_MIN + 0.8 * count * 100_000:
-                assert time.monotonic() < until_s, f"{free_bytes(disk):,} bytes are free"
-                time.sleep(0.1)
+            background.wait_for_space(VALUES_BYTES_MIN + 0.8 * count * 100_000)
         store.close()

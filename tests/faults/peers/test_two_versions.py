@@ -16,7 +16,7 @@ pytestmark = pytest.mark.faults
 LATER_MINOR = Mutant(
     name="later-minor",
     path="wire/codec.py",
-    old="packed: bytes = _pack(fields)\n    return packed",
+    old="packed: bytes = _pack(_shortened(fields, 1 + _LEAST_COUNTS[fields[0]]))\n    return packed",
     new="""if isinstance(message, m.RootAsk):
         return msgpack.packb((125, "a message that is not invented yet"))
     packed: bytes = _pack((*all_fields(message), "a field of a later version", 7))
