@@ -31,7 +31,7 @@ def entry_version(seed: int, key: Key, data: bytes) -> str:
 
 def format_digest(digest: int) -> str:
     """A digest as people and HTTP see it, 32 hexadecimal digits: of an entry it is ``entry_version``."""
-    return f"{digest:032x}"
+    return digest.to_bytes(16, "big").hex()
 
 
 def bytes_digest(seed: int, data: bytes) -> int:

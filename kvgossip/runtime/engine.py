@@ -11,7 +11,7 @@ A failure inside one input or effect ends there: it is written to the log and co
 import asyncio
 import time
 import traceback
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from typing import ParamSpec
 
@@ -383,6 +383,10 @@ class Engine:
             self._note_internal_error()
             return
         self.is_ready = self.is_started and not self._replica.is_catching_up
+        if len(effects) > 1 and isinstance(last := effects[-1], Commit) and not self._has_commit_failed:
+            effects.pop()
+            self._commits_in_flight += 1
+            self._writer.submit_first(last.batch)
         for effect in effects:
             try:
                 self._perform(effect)
@@ -411,8 +415,8 @@ class Engine:
                 if self._trace is not None:
                     self._trace.note_visible(dots)
             case Notify(Replicated(lags_ms)):
-                for lag_ms in lags_ms:
-                    self._replication_lag.observe(lag_ms / 1_000)
+                for lag_ms, count in Counter(lags_ms).items():
+                    self._replication_lag.observe(lag_ms / 1_000, count)
             case Notify(Arrived() as arrived):
                 if self._laboratory is not None:
                     self._laboratory.note(arrived)

@@ -14,7 +14,7 @@ Reads are synchronous. Each call is bounded in rows and bytes, so a long scan ta
 goes on from the position of the last row.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -71,6 +71,8 @@ class RowChange(NamedTuple):
     """As in the marks of the new row and of the old one."""
     keeps_data: bool = False
     """True if only the due changes: the store has ``data`` already."""
+    old_size: int = 0
+    """The bytes of the entry that it replaces, if that was read; else 0."""
 
 
 @dataclass(slots=True)
@@ -86,6 +88,8 @@ class Batch:
     """What ``prepare`` adds: the tree's records to be written with the rows."""
     tombstone_count: int = 0
     """What ``prepare`` adds: how many tombstones there are after this batch."""
+    before_wait: Callable[[], None] | None = None
+    """``write`` may call it once, when all that is left to do is to wait for the disk."""
 
 
 class Snapshot(Protocol):
@@ -240,4 +244,4 @@ class Store(Protocol):
 
 def count_new_tombstones(changes: Iterable[RowChange]) -> int:
     """By how much ``changes`` raise the number of tombstones."""
-    return sum((change.due >= TOMBSTONE) - (change.old_due >= TOMBSTONE) for change in changes)
+    return sum([(c.due >= TOMBSTONE) - (c.old_due >= TOMBSTONE) for c in changes if c.due != c.old_due])

@@ -15,7 +15,7 @@ of a page have been split, their values in it are void. When all of them have be
 
 import struct
 from array import array
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import chain
@@ -36,6 +36,9 @@ _IS_BIG_ENDIAN = array("H", b"\1\0")[0] != 1
 
 _HEADER = struct.Struct("<B16sBI16sQ")
 _LOW = (1 << 64) - 1
+
+Delta = tuple[int, int, int]
+"""The index of a leaf, and what is added to its sum and to its row count. Both may be negative."""
 
 
 def page_record(depth: int, page: int) -> int:
@@ -118,9 +121,8 @@ class Leaves:
 
     def add(self, index: int, digest: int) -> None:
         """Count one more row, with ``digest``, in the leaf ``index``."""
-        number, slot = divmod(index, PAGE_LEAVES)
-        digests, rows = self[index]
-        _set_leaf(self._words, number * PAGE_WORDS, slot, (digests + digest) & DIGEST_MASK, rows + 1)
+        for number, data in self.pages_with([(index, digest, 1)]):
+            self.put_page(number, data)
 
     def equals(self, other: "Leaves", first: int) -> bool:
         """True if all leaves from ``first`` on are equal."""
@@ -129,33 +131,40 @@ class Leaves:
             self[index] == other[index] for index in range(first, count)
         )
 
-    def pages_with(self, changed: Mapping[int, tuple[int, int]]) -> Iterable[tuple[int, bytes]]:
-        """The number and the new bytes of each page that holds a ``changed`` leaf. Changes nothing here."""
+    def pages_with(self, added: Iterable[Delta]) -> Iterable[tuple[int, bytes]]:
+        """The number and the new bytes of each page to which something is ``added``. Changes nothing here."""
         pages: dict[int, array[int]] = {}
-        for leaf, (digests, rows) in changed.items():
-            number, slot = divmod(leaf, PAGE_LEAVES)
+        words = self._words
+        for leaf, digests, rows in added:
+            number, slot = leaf // PAGE_LEAVES, leaf % PAGE_LEAVES
             page = pages.get(number)
             if page is None:
-                page = pages[number] = self._page(number)
-            _set_leaf(page, 0, slot, digests, rows)
-        return [(number, _in_order(page).tobytes()) for number, page in pages.items()]
+                at = number * PAGE_WORDS
+                page = pages[number] = words[at : at + PAGE_WORDS] or array("Q", bytes(PAGE_BYTES))
+            digests += page[slot] << 64 | page[_LOW_AT + slot]
+            page[slot], page[_LOW_AT + slot] = digests >> 64 & _LOW, digests & _LOW
+            if rows:
+                page[_COUNTS_AT + (slot >> 1)] += rows << 32 if slot & 1 else rows
+        if _IS_BIG_ENDIAN:
+            for page in pages.values():
+                page.byteswap()
+        return [(number, page.tobytes()) for number, page in pages.items()]
 
     def put_page(self, number: int, data: bytes) -> bool:
         """Replace the leaves of one page. False if ``data`` is garbled or there is no such page."""
         at = number * PAGE_WORDS
         if at >= len(self._words) or len(data) != PAGE_BYTES:
             return False
-        self._words[at : at + PAGE_WORDS] = _in_order(array("Q", data))
+        page = array("Q", data)
+        if _IS_BIG_ENDIAN:
+            page.byteswap()
+        self._words[at : at + PAGE_WORDS] = page
         return True
 
     @staticmethod
     def whole_pages(first: int, end: int) -> range:
         """The pages whose last leaf is one from ``first`` to before ``end``."""
         return range(first // PAGE_LEAVES, end // PAGE_LEAVES)
-
-    def _page(self, number: int) -> "array[int]":
-        at = number * PAGE_WORDS
-        return self._words[at : at + PAGE_WORDS] or array("Q", bytes(PAGE_BYTES))
 
     def _total_one_by_one(self, indices: Iterable[int]) -> tuple[int, int]:
         digests = rows = 0
@@ -170,18 +179,3 @@ def _leaf(words: "array[int]", at: int, slot: int) -> tuple[int, int]:
     """A leaf of the page that begins at ``words[at]``."""
     pair = words[at + _COUNTS_AT + (slot >> 1)]
     return words[at + slot] << 64 | words[at + _LOW_AT + slot], pair >> 32 if slot & 1 else pair & _HALF
-
-
-def _set_leaf(words: "array[int]", at: int, slot: int, digests: int, rows: int) -> None:
-    words[at + slot] = digests >> 64
-    words[at + _LOW_AT + slot] = digests & _LOW
-    pair_at = at + _COUNTS_AT + (slot >> 1)
-    pair = words[pair_at]
-    words[pair_at] = (pair & _HALF) | rows << 32 if slot & 1 else pair & ~_HALF | rows
-
-
-def _in_order(words: "array[int]") -> "array[int]":
-    """Convert words from this machine's byte order to little-endian, or back."""
-    if _IS_BIG_ENDIAN:
-        words.byteswap()
-    return words

@@ -25,13 +25,12 @@ Invariants: the root is the sum of the leaves, without those that were split; th
 row_count / 32 leaves, unless the last batch came to the end of a depth: then the next one does the rest.
 """
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import accumulate
+from itertools import chain
 from typing import NamedTuple, Protocol
 
 from kvgossip.model.digest import DIGEST_MASK
-from kvgossip.store.leaves import HEADER, Leaves, TreeHeader, page_record, seed_check
+from kvgossip.store.leaves import HEADER, Delta, Leaves, TreeHeader, page_record, seed_check
 
 TOP_BITS = 8
 ROWS_PER_LEAF = 32
@@ -71,6 +70,10 @@ class Mend(NamedTuple):
     sum_delta: int
     row_delta: int
 
+
+_Placed = tuple[int, int, int]
+"""A hash, and what is added there to the sum and to the row count."""
+_new = tuple.__new__
 
 ReadDigests = Callable[[int, int], Iterable[tuple[int, int]]]
 """(hash, digest) of all published rows with first <= hash <= last, in any order."""
@@ -177,34 +180,21 @@ class MerkleTree:
         header = self._header
         split_count = header.split_count
         shift = HASH_BITS - header.depth
-        shallow: dict[int, tuple[int, int]] = {}
-        deep: dict[int, tuple[int, int]] = {}
+        deltas = list(map(_delta_of, changes))
+        shallow: list[Delta] = []
+        deep: list[Delta] = []
         total, row_count = header.sum, header.row_count
-        for change in changes:
-            digest, old_digest = change.digest, change.old_digest
-            delta = (digest or 0) - (old_digest or 0)
-            added = (digest is not None) - (old_digest is not None)
-            total += delta
-            row_count += added
-            index = change.hash >> shift
-            if index >= split_count:
-                digests, rows = shallow.get(index) or self._shallow[index]
-                shallow[index] = ((digests + delta) & DIGEST_MASK, rows + added)
+        for hash_, digests, rows in chain(mends, deltas):
+            total += digests
+            row_count += rows
+            if (index := hash_ >> shift) >= split_count:
+                shallow.append((index, digests, rows))
             else:
-                index = change.hash >> shift - 1
-                digests, rows = deep.get(index) or self._deep[index]
-                deep[index] = ((digests + delta) & DIGEST_MASK, rows + added)
-        for mend in mends:
-            total += mend.sum_delta
-            row_count += mend.row_delta
-            index, bits = self.leaf_at(mend.hash)
-            leaves, arrays = (shallow, self._shallow) if bits == header.depth else (deep, self._deep)
-            digests, rows = leaves.get(index) or arrays[index]
-            leaves[index] = ((digests + mend.sum_delta) & DIGEST_MASK, rows + mend.row_delta)
+                deep.append((hash_ >> shift - 1, digests, rows))
         owed_count = min(max(row_count // ROWS_PER_LEAF, header.leaf_count), 2 << header.depth)
         owed_count -= header.leaf_count
         if owed_count:
-            self._split(owed_count, changes, shallow, deep)
+            shallow = self._split(owed_count, deltas, shallow, deep)
         return self._records(header.grown(total, row_count, owed_count), shallow, deep)
 
     def publish(
@@ -225,17 +215,10 @@ class MerkleTree:
             self._shallow, self._deep = self._deep, Leaves(0)
         self._header = header
         tops = self._tops
-        for change in changes:
-            top = change.hash >> HASH_BITS - TOP_BITS
+        for hash_, sum_delta, row_delta in chain(map(_delta_of, changes), mends):
+            top = hash_ >> HASH_BITS - TOP_BITS
             digests, rows = tops[top]
-            digest, old_digest = change.digest, change.old_digest
-            digests += (digest or 0) - (old_digest or 0)
-            rows += (digest is not None) - (old_digest is not None)
-            tops[top] = Fingerprint(digests & DIGEST_MASK, rows)
-        for mend in mends:
-            top = mend.hash >> HASH_BITS - TOP_BITS
-            digests, rows = tops[top]
-            tops[top] = Fingerprint((digests + mend.sum_delta) & DIGEST_MASK, rows + mend.row_delta)
+            tops[top] = _new(Fingerprint, ((digests + sum_delta) & DIGEST_MASK, rows + row_delta))
 
     # -- checks
 
@@ -286,37 +269,33 @@ class MerkleTree:
         return Fingerprint((split_sum + whole_sum) & DIGEST_MASK, split_rows + whole_rows)
 
     def _split(
-        self,
-        owed_count: int,
-        changes: Sequence[PlacedChange],
-        shallow: dict[int, tuple[int, int]],
-        deep: dict[int, tuple[int, int]],
-    ) -> None:
-        """Split the next ``owed_count`` leaves: move them, with ``changes``, from ``shallow`` to ``deep``.
+        self, owed_count: int, changed: Sequence[_Placed], shallow: Sequence[Delta], deep: list[Delta]
+    ) -> list[Delta]:
+        """Split the next ``owed_count`` leaves: add their halves to ``deep``, with what has ``changed``.
 
-        Only the rows of the lower half are read: the upper half is what remains.
+        Returns what is left of ``shallow``. Only the rows of the lower half are read: the upper half is what
+        remains.
         """
-        ordered = sorted(changes, key=lambda change: change.hash)
-        hashes = [change.hash for change in ordered]
-        sums = [0, *accumulate((change.digest or 0) - (change.old_digest or 0) for change in ordered)]
-        counts = [
-            0,
-            *accumulate((change.digest is not None) - (change.old_digest is not None) for change in ordered),
-        ]
         depth, split_count = self._header.depth, self._header.split_count
-        for leaf in range(split_count, split_count + owed_count):
-            held = self._shallow[leaf]
-            digests, rows = shallow.pop(leaf, held)
-            first, last = hash_range(2 * leaf, depth + 1)
-            low = [digest for _, digest in self._read(first, last)] if rows or held[1] else []
-            start, end = bisect_left(hashes, first), bisect_left(hashes, last + 1)
-            low_sum = (sum(low) + sums[end] - sums[start]) & DIGEST_MASK
-            low_rows = len(low) + counts[end] - counts[start]
-            deep[2 * leaf] = (low_sum, low_rows)
-            deep[2 * leaf + 1] = ((digests - low_sum) & DIGEST_MASK, rows - low_rows)
+        end = split_count + owed_count
+        wholes = {leaf: self._shallow[leaf] for leaf in range(split_count, end)}
+        lows = dict.fromkeys(wholes, (0, 0))
+        for leaf, digests, rows in shallow:
+            if leaf < end:
+                wholes[leaf] = wholes[leaf][0] + digests, wholes[leaf][1] + rows
+        for hash_, digests, rows in changed:
+            leaf, is_high = divmod(hash_ >> HASH_BITS - depth - 1, 2)
+            if leaf in lows and not is_high:
+                lows[leaf] = lows[leaf][0] + digests, lows[leaf][1] + rows
+        for leaf, (digests, rows) in wholes.items():
+            has_rows = rows or self._shallow[leaf][1]
+            low = [digest for _, digest in self._read(*hash_range(2 * leaf, depth + 1))] if has_rows else []
+            low_sum, low_rows = sum(low) + lows[leaf][0], len(low) + lows[leaf][1]
+            deep += [(2 * leaf, low_sum, low_rows), (2 * leaf + 1, digests - low_sum, rows - low_rows)]
+        return [delta for delta in shallow if delta[0] >= end]
 
     def _records(
-        self, header: TreeHeader, shallow: dict[int, tuple[int, int]], deep: dict[int, tuple[int, int]]
+        self, header: TreeHeader, shallow: Sequence[Delta], deep: Sequence[Delta]
     ) -> dict[int, bytes]:
         depth, split_count = self._header.depth, self._header.split_count
         records = {HEADER: header.encode()}
@@ -334,6 +313,13 @@ def hash_range(prefix: int, bits: int) -> tuple[int, int]:
     """The first and the last hash of a range."""
     first = prefix << HASH_BITS - bits
     return first, first + (1 << HASH_BITS - bits) - 1
+
+
+def _delta_of(change: PlacedChange) -> _Placed:
+    digest, old_digest = change.digest, change.old_digest
+    if old_digest is None:
+        return (change.hash, 0, 0) if digest is None else (change.hash, digest, 1)
+    return (change.hash, -old_digest, -1) if digest is None else (change.hash, digest - old_digest, 0)
 
 
 def _total(fingerprints: Iterable[Fingerprint]) -> Fingerprint:

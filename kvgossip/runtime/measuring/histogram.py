@@ -18,9 +18,9 @@ class Histogram:
         self.sum = 0.0
         self._counts = [0] * (len(bounds) + 1)
 
-    def observe(self, value: float) -> None:
-        self._counts[bisect_left(self.bounds, value)] += 1
-        self.sum += value
+    def observe(self, value: float, count: int = 1) -> None:
+        self._counts[bisect_left(self.bounds, value)] += count
+        self.sum += value * count
 
     def cumulated(self) -> list[tuple[str, float]]:
         """(upper bound, how many values were at most that) in order; the last bound is ``+Inf``."""

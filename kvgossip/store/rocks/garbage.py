@@ -1,9 +1,9 @@
 """What a compaction would free, and when one is worth what it writes.
 
 RocksDB keeps a value that was deleted or overwritten until a compaction meets both it and its successor. On a
-quiet node none comes. So the store adds up the sizes of the values that are replaced. Of a large batch it
-reads some ``SAMPLE_ROWS`` only, because reading all of them would delay the commit. The sum is an estimate:
-RocksDB compresses, and compacts by itself while there are many writes.
+quiet node none comes. So the store adds up the sizes of the values that are replaced. A client's write has
+read the old one. Of the others the store reads a sample, because reading all would delay the commit. The sum
+is an estimate: RocksDB compresses, and compacts by itself while there are many writes.
 
 A compaction writes anew what stands beside the garbage, at worst all data, and flash disks wear out. So:
 
@@ -20,10 +20,14 @@ garbage, so they are compacted once.
 
 from collections.abc import Callable, Iterable, Sequence
 
+from kvgossip.model.due import TOMBSTONE
 from kvgossip.model.ids import Key
 from kvgossip.store.base import RowChange
 
 SAMPLE_ROWS = 32
+"""How many of the deleted rows of a batch are read."""
+OVERWRITTEN_SAMPLE_ROWS = 4
+"""And how many of those that get another value. The errors of many batches cancel out."""
 LEAST_BYTES = 8 << 20
 """Less garbage than this stays, but on a full disk."""
 ENOUGH_BYTES = 64 << 20
@@ -40,15 +44,24 @@ ReadMany = Callable[[Sequence[Key]], Sequence[bytes | None]]
 
 def measure_replaced(changes: Iterable[RowChange], read_many: ReadMany) -> int:
     """About how many bytes ``changes`` replace. To be called before they are written."""
-    replaced = sorted(
-        (change.old_digest, change.key)
-        for change in changes
-        if change.old_digest is not None and not change.keeps_data
-    )
+    known_bytes = 0
+    deleted: list[tuple[int, Key]] = []
+    overwritten: list[tuple[int, Key]] = []
+    for key, _, _, data, old_digest, due, _, keeps_data, old_size in changes:
+        if old_size:
+            known_bytes += old_size
+        elif old_digest is not None and not keeps_data:
+            (deleted if data is None or due >= TOMBSTONE else overwritten).append((old_digest, key))
+    estimated = _estimate(deleted, SAMPLE_ROWS, read_many)
+    return known_bytes + estimated + _estimate(overwritten, OVERWRITTEN_SAMPLE_ROWS, read_many)
+
+
+def _estimate(replaced: list[tuple[int, Key]], rows_max: int, read_many: ReadMany) -> int:
+    """The bytes of the rows with these digests and keys, of which ``rows_max`` are read."""
     if not replaced:
         return 0
-    step = (len(replaced) + SAMPLE_ROWS - 1) // SAMPLE_ROWS
-    sample = [key for _, key in replaced[::step]]  # digests are random, so it follows no pattern of the keys
+    replaced.sort()  # digests are random, so the sample follows no pattern of the keys
+    sample = [key for _, key in replaced[:rows_max]]
     try:
         found = read_many(sample)
     except Exception:  # a damaged row, or too many open files: the write may succeed all the same

@@ -23,7 +23,7 @@ indexes and filters count, and nothing that grows with the rows. ``python -m ben
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -51,7 +51,7 @@ from kvgossip.store.rocks.files import LOST_LOG, log_files, manifest_files, used
 from kvgossip.store.rocks.heads import mend_heads
 from kvgossip.store.rocks.limits import LOG_BYTES_MAX, MEMTABLE_BYTES_MAX, free_bytes
 from kvgossip.store.rocks.log_end import SyncedEnd, cut_torn_record, find_lost_end
-from kvgossip.store.rocks.records import Family, Handles, place_name
+from kvgossip.store.rocks.records import HASH_BYTES, Family, Handles
 from kvgossip.store.rocks.swap import sync_directory
 
 CACHE_BYTES = 128 << 20
@@ -100,7 +100,7 @@ class Database:
 
     def get_places(self, places: Sequence[TreePlace]) -> list[bytes | None]:
         """The values at ``places`` in *hashes*, None where there is none."""
-        names = [place_name(place) for place in places]
+        names = [hash_.to_bytes(HASH_BYTES, "big") + key for hash_, key in places]  # ``place_name``
         values: list[bytes | None] = self._families[Family.HASHES].get(names)  # type: ignore[arg-type,assignment]
         return values
 
@@ -138,9 +138,11 @@ class Database:
         """
         self._rdict.write(batch)
 
-    def sync(self) -> None:
+    def sync(self, before_wait: Callable[[], None] | None = None) -> None:
         """Wait until the log is on the disk. Does not hold the interpreter lock."""
         end = self._synced_end.measure()
+        if before_wait is not None:
+            before_wait()
         self._rdict.flush_wal(True)
         self._synced_end.note(end)
 

@@ -30,6 +30,8 @@ from kvgossip.store.rocks.errors import unreadable
 from kvgossip.store.rocks.opening import Database
 from kvgossip.store.rocks.records import DIGEST_BYTES, HASH_BYTES, Family, decode_mark, due_name, place_name
 
+_new = tuple.__new__
+
 
 class Scannable(Protocol):
     """Rows in order, as they were at one moment."""
@@ -216,8 +218,8 @@ def _take_hashes(rows: RdictIter, last: int, rows_max: int, found: list[HashRow]
         hash_ = place[:HASH_BYTES]
         if hash_ > end:
             break
-        mark = decode_mark(rows.value())
-        found.append(HashRow(int.from_bytes(hash_, "big"), place[HASH_BYTES:], mark.digest, mark.stamp))
+        digest, stamp, _ = decode_mark(rows.value())
+        found.append(_new(HashRow, (int.from_bytes(hash_, "big"), place[HASH_BYTES:], digest, stamp)))
         rows.next()
 
 

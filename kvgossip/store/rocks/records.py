@@ -9,11 +9,12 @@ meta     "d" due (8) key           -> nothing: this row has to be looked at agai
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from enum import Enum
+from enum import StrEnum
 from struct import Struct
 
 from rocksdict import ColumnFamily, WriteBatch
 
+from kvgossip.model.due import NEVER
 from kvgossip.model.encoding import peek_stamp
 from kvgossip.model.ids import Key
 from kvgossip.store.base import Batch, Mark, RowChange, TreePlace
@@ -38,6 +39,7 @@ _STAMP_BYTES = 8
 _MARK = Struct(">QQQ")
 _MARK_WITH_DUE = Struct(">QQQQ")
 _COUNT = Struct(">Q")
+_new = tuple.__new__
 DUE_PREFIX = b"d"
 DUES_END = b"e"
 """Dues are computed from the rows, like the tree. All other records come behind them."""
@@ -50,7 +52,7 @@ ROW_BYTES_MAX = 2_600
 """What a row takes besides its data: its key twice, hash, mark, page of the tree, framing."""
 
 
-class Family(Enum):
+class Family(StrEnum):
     """The column families, by their names at rest."""
 
     ENTRIES = "entries"
@@ -91,7 +93,7 @@ def encode_mark(key: Key, data: bytes, digest: int, due: int) -> bytes:
 def decode_mark(data: bytes) -> Mark:
     if len(data) == _MARK.size:
         high, low, stamp = _MARK.unpack(data)
-        return Mark(high << 64 | low, stamp)
+        return _new(Mark, (high << 64 | low, stamp, NEVER))
     high, low, stamp, due = _MARK_WITH_DUE.unpack(data)
     return Mark(high << 64 | low, stamp, due)
 
@@ -99,7 +101,7 @@ def decode_mark(data: bytes) -> Mark:
 def batch_bytes_max(batch: Batch) -> int:
     """An upper limit of the bytes by which ``batch`` makes the log grow."""
     meta_bytes = sum(len(data) for data in batch.meta.values() if data is not None)
-    data_bytes = sum(len(change.data) for change in batch.changes if change.data and not change.keeps_data)
+    data_bytes = sum([len(change.data) for change in batch.changes if change.data and not change.keeps_data])
     return meta_bytes + data_bytes + ROW_BYTES_MAX * len(batch.changes)
 
 
@@ -132,21 +134,23 @@ def encode_places(changes: Iterable[RowChange], leaves: Mapping[int, bytes], han
     """The records that are computed from rows: *hashes*, dues and the tree."""
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
-    for change in changes:
-        key, data, digest, due, old_due = change.key, change.data, change.digest, change.due, change.old_due
+    for key, hash_, digest, data, _, due, old_due, _, _ in changes:
+        place = hash_.to_bytes(HASH_BYTES, "big") + key  # ``place_name``
         if data is None or digest is None:
-            records.delete(place_name((change.hash, key)), hashes)
+            records.delete(place, hashes)
         else:
-            records.put(place_name((change.hash, key)), encode_mark(key, data, digest, due), hashes)
-        if old_due and old_due != due:
-            records.delete(due_name(old_due, key), meta)
-        if due and old_due != due:
-            records.put(due_name(due, key), b"", meta)
-    for number, data in leaves.items():
-        if data:
-            records.put(_tree_name(number), data, meta)
+            records.put(place, encode_mark(key, data, digest, due), hashes)
+        if old_due != due:
+            if old_due:
+                records.delete(due_name(old_due, key), meta)
+            if due:
+                records.put(due_name(due, key), b"", meta)
+    for number, page in leaves.items():
+        name = TREE_PREFIX + number.to_bytes(8, "big")
+        if page:
+            records.put(name, page, meta)
         else:
-            records.delete(_tree_name(number), meta)
+            records.delete(name, meta)
     return records
 
 
@@ -173,7 +177,3 @@ def encode_header(
     records.put(FORMAT_NAME, format_, handles[Family.META])
     records.put(TOMBSTONES_NAME, encode_count(tombstone_count), handles[Family.META])
     return records
-
-
-def _tree_name(number: int) -> bytes:
-    return TREE_PREFIX + number.to_bytes(8, "big")

@@ -4,15 +4,23 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from random import Random
 from threading import Thread
 
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
+from kvgossip.model.due import TOMBSTONE
 from kvgossip.model.ids import Key
 from kvgossip.store.base import Batch, RowChange
 from kvgossip.store.rocks.files import own_files
-from kvgossip.store.rocks.garbage import SAMPLE_ROWS, URGENT_PAUSE_S, Garbage, measure_replaced
+from kvgossip.store.rocks.garbage import (
+    OVERWRITTEN_SAMPLE_ROWS,
+    SAMPLE_ROWS,
+    URGENT_PAUSE_S,
+    Garbage,
+    measure_replaced,
+)
 from kvgossip.store.rocks.opening import Database
 from kvgossip.store.rocks.records import Family
 from kvgossip.store.rocks.store import RocksStore
@@ -122,9 +130,12 @@ def test_a_batch_that_was_refused_counts_for_nothing() -> None:
 # -- what is replaced
 
 
+DIGESTS = Random(1)
+
+
 def replaced(number: int) -> RowChange:
-    """One of a row whose key ends with ``number``; its digest is random, as that of a real one."""
-    return RowChange(Key(b"\1%06d" % number), number, 2, b"", int.from_bytes(os.urandom(16), "big"))
+    """The delete of a row whose key ends with ``number``; its digest is random, as that of a real one."""
+    return RowChange(Key(b"\1%06d" % number), number, 2, b"", DIGESTS.getrandbits(128), TOMBSTONE + 1)
 
 
 def sizes(keys: Sequence[Key]) -> list[bytes | None]:
@@ -145,6 +156,21 @@ def test_few_values_are_measured_exactly_and_many_by_a_sample_that_follows_no_pa
     found = sum(measure_replaced([replaced(n) for n in range(256)], read_many) for _ in range(batches))
     assert max(read) <= SAMPLE_ROWS
     assert found == pytest.approx(batches * (32 * 8_000 + 224 * 10), rel=0.2)
+
+
+def test_of_overwritten_rows_few_are_read_and_none_whose_size_is_known() -> None:
+    read: list[int] = []
+
+    def read_many(keys: Sequence[Key]) -> list[bytes | None]:
+        read.append(len(keys))
+        return sizes(keys)
+
+    assert measure_replaced([replaced(n)._replace(old_size=7) for n in range(100)], read_many) == 700
+    assert read == []
+    batches = [[replaced(n)._replace(due=0) for n in range(32)] for _ in range(500)]
+    found = sum(measure_replaced(batch, read_many) for batch in batches)
+    assert set(read) == {OVERWRITTEN_SAMPLE_ROWS}
+    assert found == pytest.approx(500 * (4 * 8_000 + 28 * 10), rel=0.2)
 
 
 def test_new_rows_replace_nothing_and_are_not_read() -> None:
