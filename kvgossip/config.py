@@ -41,6 +41,8 @@ FEATURES = 5
 record. Release 0.2.0 tells 4. What it would refuse is sent only to members that tell more."""
 TYPES_SINCE = 5
 """Who tells this or more understands numbers that clients add to, renewals, sets and maps."""
+LOG_SINCE = 5
+"""Who tells this or more understands what a push says about the log of its sender's writes."""
 FRAME_BYTES_MAX = 1 << 20
 """The largest frame between nodes. A batch and the last entry in it may fill half of one, which leaves
 room for the framing."""
@@ -165,10 +167,11 @@ class Tuning:
 
     own_fanout: int = 32
     """How many peers the node that accepts a write sends it to at once, if that is more than ``fanout``.
-    Those beyond ``fanout`` are of its own zone.
+    Those beyond ``fanout`` are of its own zone. If that is every live peer, it tells them when all have the
+    write, and nobody passes it on.
 
-    Higher: more nodes have a write after one hop, but a node that accepts many writes has more to send. A
-    value up to ``fanout`` turns this off.
+    Higher: more nodes have a write after one hop, but a node that accepts many writes has more to send. 0
+    turns this off.
     """
 
     rumor_k: int = 2
@@ -231,9 +234,10 @@ class Tuning:
     """
 
     rumors_hot_max: int = 50_000
-    """How many versions a node spreads at a time. Above it, the oldest is left to an exchange.
+    """How many versions a node spreads at a time, and how many of its own writes it keeps for peers that are
+    away. Above it, an exchange does the work.
 
-    Higher: a longer burst of writes spreads as rumors, for more memory.
+    Higher: a longer burst of writes spreads at once, and a longer partition heals quickly, for more memory.
     """
 
     hot_after_exchange_max: int = 32

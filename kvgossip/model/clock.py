@@ -31,6 +31,15 @@ class NodeClock:
         ranges = self.ranges.get(dot.writer)
         return ranges is not None and holds(ranges, dot.counter)
 
+    def uncovered(self, dots: Iterable[Dot]) -> list[Dot]:
+        """Those of ``dots`` that it does not cover."""
+        find = self.ranges.get
+        return [
+            dot
+            for dot in dots
+            if not (runs := find(dot[0])) or dot[1] > runs[-1][1] or not holds(runs, dot[1])
+        ]
+
     def covers_all(self, dots: Iterable[Dot]) -> bool:
         return all(self.covers(dot) for dot in dots)
 
@@ -77,8 +86,9 @@ class NodeClock:
         changed: dict[ReplicaId, Runs] = {}
         for replica, new in counters.items():
             old = self.ranges.get(replica, ())
-            if len(new) == 1:
-                ranges = _bounded(extended(old, new[0], new[0]))
+            first, last = min(new), max(new)
+            if first == last or last - first + 1 == len(set(new)):  # without a gap, as writes mostly come
+                ranges = _bounded(extended(old, first, last))
             else:
                 ranges = _bounded(united(old, [(counter, counter) for counter in sorted(new)]))
             if ranges != old:

@@ -32,6 +32,7 @@ _RUN = struct.Struct(">QQQ")
 _U64 = struct.Struct(">Q")
 _U32 = struct.Struct(">I")
 _ONE = _U32.pack(1)
+_LASTING = bytes([ENTRY_FORMAT, 0])
 
 
 # -- kv --------------------------------------------------------------------------------------------------
@@ -78,6 +79,15 @@ def decode_kv(data: bytes) -> KvEntry:
         return _decode_touched(data, flags & ~TOUCH_FLAG, KvEntry(dot, stamp, None), end)
     content_type, expires_ms, end = _decode_attributes(data, flags, end)
     return KvEntry(dot, stamp, Value(data[end:], content_type, expires_ms))
+
+
+def peek_lasting(data: bytes) -> Stamp | None:
+    """The stamp of a ``kv`` entry with a value that neither expires nor was touched, as most are; None for
+    any other, which has to be decoded. ``data`` is canonical, so there is nothing to check."""
+    if data[:2] != _LASTING or len(data) <= _KV_HEAD.size:
+        return None
+    stamp: Stamp = _U64.unpack_from(data, 2)[0]
+    return stamp
 
 
 def _decode_touched(data: bytes, flags: int, entry: KvEntry, start: int) -> KvEntry:

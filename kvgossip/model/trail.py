@@ -28,20 +28,20 @@ class Trail(NamedTuple):
     """None for a plain ``kv`` entry."""
     overtaken: tuple[Dot, ...]
 
+    def includes(self, other: "Trail") -> bool:
+        """True if this version has the effect of ``other``, which is no later one."""
+        if self.cover is not None:
+            return all(map(self.cover.covers, other.dots))
+        is_touch = len(self.dots) > 1 and self.dots[:1] == other.dots[:1]
+        return other.cover is None and (self.stamp > other.stamp or is_touch)
+
     def after(self, earlier: "Trail") -> "Trail":
         """This version, which took the place of ``earlier``.
 
         It may lack that one's effect: a node that has lost a row writes without knowing it.
         """
         dots, stamp, cover, overtaken = self
-        if cover is not None:
-            has_effect = all(map(cover.covers, earlier.dots))
-        elif earlier.cover is None:
-            is_touch = len(dots) > 1 and dots[0] == earlier.dots[0]
-            has_effect = stamp > earlier.stamp or is_touch
-        else:
-            has_effect = False
-        if not has_effect:
+        if not self.includes(earlier):
             return self
         return Trail(dots, stamp, cover, (*earlier.overtaken, *earlier.dots, *overtaken)[-OVERTAKEN_MAX:])
 

@@ -1,16 +1,15 @@
 """The end of a commit: what was staged becomes visible, or is refused with all that was built on it.
 
 Then whoever waits for the disk gets an answer. A client gets the result of its ticket, and a peer the
-feedback on its entries. Entries that were news become hot rumors. An exchange that brought very many makes
-none of them hot, because others get them by an exchange too.
+feedback on its entries. Entries that were news are spread. An exchange that brought very many spreads none
+of them, because others get them by an exchange too.
 """
 
 from dataclasses import dataclass
 
 from kvgossip.errors import CommitRefusedError, CorruptRowError, StoreError, StoreFullError
 from kvgossip.model.ids import Address
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.model.trail import NO_TRAIL
+from kvgossip.model.stamp import LOGIC_BITS
 from kvgossip.node.contract.effects import Arrived, Done, Now, Replicated, Visible, Way
 from kvgossip.node.contract.results import Outcomes, Refusal, Refused, Result
 from kvgossip.node.machines import Machines
@@ -30,7 +29,7 @@ class Commits:
         self._machines = machines
         self._staging = machines.staging
         self._merging = machines.merging
-        self._rumors = machines.rumors
+        self._spreading = machines.spreading
         self._exchanges = machines.exchanges
         self._admission = machines.admission
         self._journal = machines.journal
@@ -41,11 +40,9 @@ class Commits:
         """The batch is durable. Returns what it held."""
         staged = self._staging.finish_commit(batch)
         self._report_lags(staged, now)
-        announces_visible = self._machines.profile.announces_visible
-        for key, row in staged.rows.items():
-            if row.becomes_hot and row.digest is not None:
-                self._rumors.make_hot(key, row.digest, row.source, now.monotonic_ms, row.trail)
-            if announces_visible:
+        self._spreading.handle_written(staged.rows, now.monotonic_ms)
+        if self._machines.profile.announces_visible:
+            for key, row in staged.rows.items():
                 self._journal.notify(Visible(key, () if row.entry is None else row.entry.dots()))
         if self._machines.profile.announces_arrivals:
             self._report_arrivals(staged)
@@ -99,10 +96,12 @@ class Commits:
 
     def _report_lags(self, staged: Staged, now: Now) -> None:
         """How long ago the entries that came from peers were written."""
-        stamps = [row.entry.last_stamp for row in staged.rows.values() if row.source and row.entry]
-        if stamps:
-            wall_ms = self._machines.clock.wall_ms(now)
-            self._journal.notify(Replicated(tuple(max(wall_ms - stamp_ms(stamp), 0) for stamp in stamps)))
+        wall_ms = self._machines.clock.wall_ms(now)
+        written = [
+            row.entry.last_stamp >> LOGIC_BITS for row in staged.rows.values() if row.source and row.entry
+        ]
+        if written:
+            self._journal.notify(Replicated(tuple([wall_ms - at if at < wall_ms else 0 for at in written])))
 
     def _report_arrivals(self, staged: Staged) -> None:
         """Which entries were news, and who brought them."""
@@ -132,10 +131,7 @@ class Commits:
         except CorruptRowError as error:  # it breaks this exchange; others wait for this batch, too
             self._journal.log_corrupt_row(error, peer=job.sender)
         if becomes_hot:
-            for key, digest in job.news:
-                row = staged.rows.get(key)
-                trail = NO_TRAIL if row is None or row.digest != digest else row.trail
-                self._rumors.make_hot(key, digest, job.sender, now_ms, trail)
+            self._spreading.handle_merged(job, staged.rows, now_ms)
 
     def _drop_job(self, job: MergeJob) -> None:
         """What a message brought was discarded: the exchange that it belongs to ends."""

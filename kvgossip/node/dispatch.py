@@ -21,40 +21,52 @@ class Dispatch:
         self._reactions = machines.reactions
         self._peers = machines.peers
         self._rumors = machines.rumors
+        self._spreading = machines.spreading
         self._exchanges = machines.exchanges
         self._merging = machines.merging
         self._clock = machines.clock
         self._journal = machines.journal
 
-    def receive(self, sender: Address, data: bytes, now: Now) -> None:
-        """A frame from the peer at ``sender``. Never raises for what is in it."""
+    def receive(self, sender: Address, data: bytes, now: Now) -> bool:
+        """A frame from the peer at ``sender``. Never raises for what is in it.
+
+        True if all it had was a push or the answer to one.
+        """
         try:
             message, news = codec.decode_frame(data)
             is_far = self._peers.is_far(sender)
             self._machines.traffic.count_received(message, len(data), is_far=is_far)
             self._receive(sender, message, news, now)
+            return news is None and isinstance(message, m.RumorPush | m.RumorAnswer)
         except RemoteError as error:
             self._journal.count("frames_refused")
             self._journal.log("frame-refused", peer=sender, reason=str(error))
         except CorruptRowError as error:
             self._journal.log_corrupt_row(error, peer=sender)
+        return False
 
     def _receive(self, sender: Address, message: m.Message, news: m.MemberNews | None, now: Now) -> None:
         now_ms = now.monotonic_ms
         if isinstance(message, m.Hello):
             self._reactions.receive_hello(sender, message, now_ms)
+            if self._peers.acquaintances.has_word_of(sender):
+                self._end_silence(sender, now_ms)
             return
         if not self._peers.accepts(sender, message):
             self._journal.count("frames_before_hello")
             self._peers.greet(sender)
             return
-        if self._rumors.handle_heard(sender, now_ms):
-            self._exchanges.schedule.want(sender, now_ms)
+        self._end_silence(sender, now_ms)
         self._exchanges.handle_heard(sender, now_ms)
         self._peers.handle_heard(sender, now_ms)
         if news is not None:
             self._peers.receive(sender, news, now)
         self._dispatch(sender, message, now)
+
+    def _end_silence(self, sender: Address, now_ms: int) -> None:
+        """``sender`` can be reached. If news was not sent to it, an exchange brings that."""
+        if self._spreading.handle_heard(sender, now_ms):
+            self._exchanges.schedule.want(sender, now_ms)
 
     def _dispatch(self, sender: Address, message: m.Message, now: Now) -> None:
         now_ms = now.monotonic_ms
@@ -66,13 +78,9 @@ class Dispatch:
             case m.AggregatePush() | m.AggregateAnswer():
                 self._machines.aggregation.receive(sender, message, now_ms)
             case m.RumorPush():
-                if self._machines.admission.can_merge():
-                    origin, corrected = RumorOrigin(message.sequence), self._clock.corrected(now)
-                    self._merging.begin(
-                        sender, origin, message.entries, message.offers, corrected, message.overtaken
-                    )
+                self._take_push(sender, message, now)
             case m.RumorAnswer():
-                self._rumors.handle_answer(sender, message, now_ms)
+                self._spreading.handle_answer(sender, message, now_ms)
             case m.RumorPull():
                 self._rumors.handle_pull(sender, now_ms)
             case m.ChunkAsk():
@@ -97,3 +105,12 @@ class Dispatch:
                 raise AssertionError("received before")
             case _:
                 self._exchanges.receive(sender, message, self._clock.corrected(now))
+
+    def _take_push(self, sender: Address, push: m.RumorPush, now: Now) -> None:
+        if push.note is not None:
+            self._spreading.handle_note(sender, push.note, now.monotonic_ms)
+            if not push.entries:
+                return
+        if self._machines.admission.can_merge():
+            origin, corrected = RumorOrigin(push.sequence, push.note), self._clock.corrected(now)
+            self._merging.begin(sender, origin, push.entries, push.offers, corrected, push.overtaken)

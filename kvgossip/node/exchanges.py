@@ -3,6 +3,7 @@
 A node that can take no more writes goes on answering from what is committed, and asks for nothing.
 """
 
+from collections.abc import Callable
 from functools import partial
 from random import Random
 
@@ -42,6 +43,7 @@ class Exchanges:
         frontiers: Frontiers,
         *,
         forgetting: Forgetting,
+        is_healing: Callable[[int], bool],
         handle_equal: HandleEqual,
         admission: Admission,
         me: Address,
@@ -56,6 +58,7 @@ class Exchanges:
         self._merging = merging
         self._frontiers = frontiers
         self._forgetting = forgetting
+        self._is_healing = is_healing
         self._admission = admission
         self._me = me
         self._load = load
@@ -229,7 +232,7 @@ class Exchanges:
 
     def _is_busy(self, now_ms: int) -> bool:
         """True while an exchange of this node's own must wait."""
-        return self._forgetting.is_removing or self._answers.is_receiving(now_ms)
+        return self._forgetting.is_removing or self._is_healing(now_ms) or self._answers.is_receiving(now_ms)
 
     def _may_compare(self, sender: Address, opening: m.ExchangeOpen, now_ms: int) -> bool:
         """True if this node and ``sender`` have forgotten the same, or ``sender`` knows that it has not.
@@ -246,7 +249,7 @@ class Exchanges:
         if opening.frontier < mine.name and not opening.is_behind:
             self._outbox.send(sender, m.FrontierShare(mine.encode()))
             return False
-        return not self._forgetting.is_removing
+        return not self._forgetting.is_removing and not self._is_healing(now_ms)
 
     def _drop(self, peer: Address, item: Carried | Offer) -> None:
         """Remove an entry that ``peer`` has found dead, unless the row has changed since it was given."""

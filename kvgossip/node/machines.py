@@ -29,6 +29,7 @@ from kvgossip.node.members.writer_proof import WriterProof
 from kvgossip.node.merging import Merging
 from kvgossip.node.recount import Recount
 from kvgossip.node.roster import Role, Roster
+from kvgossip.node.spreading import Spreading
 from kvgossip.node.traffic import Traffic
 from kvgossip.node.vital_signs import VitalSigns
 from kvgossip.node.watches.watching import Watching
@@ -97,6 +98,7 @@ class Machines:
         )
         membership, table = peers.membership, peers.membership.table
         self.rumors = rumors = RumorMonger(tuning, rng, outbox, self._load_hot)
+        self.spreading = spreading = Spreading(table, rumors, outbox, tuning, identity.start_number)
         self.chunks = ChunkServer(staging.digest_of, outbox)
         transfers = Transfers(tuning, staging.digest_of, outbox)
         kinship = peers.kinship
@@ -133,6 +135,7 @@ class Machines:
             merging,
             frontiers,
             forgetting=forgetting,
+            is_healing=spreading.is_healing,
             handle_equal=lambda peer, at_ms: self.catching_up.handle_equal(peer, at_ms),
             admission=admission,
             me=profile.peer,
@@ -210,14 +213,14 @@ class Machines:
             rng=rng,
             start_number=identity.start_number,
         )
-        self.leaving = Leaving(membership, rumors, journal)
+        self.leaving = Leaving(membership, spreading, journal)
         self.reactions = MemberReactions(
             peers,
             me,
             staging,
             admission=admission,
             proof=proof,
-            rumors=rumors,
+            spreading=spreading,
             exchanges=exchanges,
             catching_up=catching_up,
             journal=journal,
@@ -239,7 +242,7 @@ class Machines:
         staging, admission, frontiers, clock = self.staging, self.admission, self.frontiers, self.clock
         peers, reactions, proof = self.peers, self.reactions, self.proof
         membership, search, strangers = peers.membership, peers.kinship.search, peers.kinship.strangers
-        rumors, merging, chunks, exchanges = self.rumors, self.merging, self.chunks, self.exchanges
+        spreading, merging, chunks, exchanges = self.spreading, self.merging, self.chunks, self.exchanges
         forgetting, retirement, watching = self.forgetting, self.retirement, self.watching
         aggregation, recount, copies, checks = self.aggregation, self.recount, self.copies, self.checks
         schedule, catching_up, leaving = exchanges.schedule, self.catching_up, self.leaving
@@ -260,11 +263,11 @@ class Machines:
                 ),
                 Role(strangers, strangers.next_deadline_ms, _in_ms(strangers.handle_timer)),
                 Role(
-                    rumors,
-                    rumors.next_deadline_ms,
-                    _in_ms(rumors.handle_timer),
-                    has_work=lambda: rumors.was_dropped,
-                    react=self._replace_rumors,
+                    spreading,
+                    spreading.next_deadline_ms,
+                    _in_ms(spreading.handle_timer),
+                    has_work=lambda: spreading.was_dropped,
+                    react=lambda now: spreading.replace_dropped(schedule, now.monotonic_ms),
                 ),
                 Role(exchanges, exchanges.next_deadline_ms, exchanges.handle_timer),
                 Role(chunks, chunks.next_deadline_ms, _in_ms(chunks.handle_timer)),
@@ -328,11 +331,6 @@ class Machines:
                 ),
             )
         )
-
-    def _replace_rumors(self, now: Now) -> None:
-        """Rumors were dropped, so exchanges have to bring what they carried."""
-        if self.rumors.take_dropped():
-            self.exchanges.schedule.want_each(now.monotonic_ms)
 
     def _ask_doubted(self, now: Now) -> None:
         """Somebody has sent what was forgotten here. An exchange tells who is right."""

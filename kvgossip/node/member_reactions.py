@@ -11,11 +11,11 @@ from kvgossip.node.members.catching_up import CatchingUp
 from kvgossip.node.members.myself import Myself
 from kvgossip.node.members.peers import Peers
 from kvgossip.node.members.writer_proof import WriterProof
+from kvgossip.node.spreading import Spreading
 from kvgossip.node.writing.admission import Admission
 from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.staging import Staging
 from kvgossip.protocol.members.member_table import MEMBERS_MAX, addresses
-from kvgossip.protocol.rumor import RumorMonger
 from kvgossip.wire.messages import Hello
 
 REFUSED_TOLD_MS = 60_000
@@ -33,7 +33,7 @@ class MemberReactions:
         *,
         admission: Admission,
         proof: WriterProof,
-        rumors: RumorMonger,
+        spreading: Spreading,
         exchanges: Exchanges,
         catching_up: CatchingUp,
         journal: Journal,
@@ -44,7 +44,7 @@ class MemberReactions:
         self._staging = staging
         self._admission = admission
         self._proof = proof
-        self._rumors = rumors
+        self._spreading = spreading
         self._exchanges = exchanges
         self._catching_up = catching_up
         self._journal = journal
@@ -54,7 +54,7 @@ class MemberReactions:
     def receive_hello(self, sender: Address, hello: Hello, now_ms: int) -> None:
         was = self._peers.acquaintances.renewed_at(sender, hello.me)
         is_new, copied = self._peers.receive_hello(sender, hello, now_ms)
-        if copied is not None and self._become_another(copied):
+        if copied is not None and self._become_another(copied, now_ms):
             self._peers.greet(sender)
         if is_new:
             self._exchanges.handle_new_start(sender)
@@ -82,16 +82,16 @@ class MemberReactions:
         """Tell the log and the machines what has changed among the members."""
         if self._peers.adopt_identity():
             self._proof.hurry()
-            self._set_targets()
+            self._set_targets(now.monotonic_ms)
         if self._table.take_found_copy():
-            self._become_another("a later start of the same replica is a member")
+            self._become_another("a later start of the same replica is a member", now.monotonic_ms)
         if self._table.strangers_refused > self._refused_count and now.monotonic_ms >= self._refused_again_ms:
             self._log_refused(self._table.strangers_refused, now.monotonic_ms)
         changes = self._peers.take_changes(now)
         if changes:
             self._proof.hurry()
         if any(change.kind != "suspect" for change in changes):
-            self._set_targets()
+            self._set_targets(now.monotonic_ms)
             self._peers.vote_on_clock(now)
         if changes:
             self._catching_up.handle_members(now.monotonic_ms)
@@ -99,7 +99,7 @@ class MemberReactions:
             if change.kind == "alive":
                 self._exchanges.meet(change.member.peer, now.monotonic_ms)
 
-    def _become_another(self, why: str) -> bool:
+    def _become_another(self, why: str, now_ms: int) -> bool:
         """This data directory is a copy of another, and both are members: go on as a new one.
 
         False if nothing can be written: then this node stays what it is.
@@ -109,6 +109,7 @@ class MemberReactions:
         self._me.renew()
         self._staging.renew_writer(why)
         self._peers.handle_new_identity()
+        self._spreading.handle_members(now_ms)
         self._catching_up.announce()
         self._journal.log("copy-found", reason=why, replica=format_id(self._me.identity.replica))
         return True
@@ -117,12 +118,11 @@ class MemberReactions:
         self._journal.log("members-refused", count=count - self._refused_count, limit=MEMBERS_MAX)
         self._refused_count, self._refused_again_ms = count, now_ms + REFUSED_TOLD_MS
 
-    def _set_targets(self) -> None:
+    def _set_targets(self, now_ms: int) -> None:
         """Who is live may have changed. Data is compared with those that can serve, if there are any."""
         zone = self._table.me.zone
         live = list(self._table.live())
         fit = [peer for peer in live if self._catching_up.is_of_use(peer.member)] or live
-        far = addresses(peer for peer in live if peer.member.zone != zone)
         fit_far = addresses(peer for peer in fit if peer.member.zone != zone)
-        self._rumors.set_targets(addresses(live), far)
+        self._spreading.handle_members(now_ms)
         self._exchanges.schedule.set_targets(addresses(fit), fit_far)

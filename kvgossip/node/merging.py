@@ -32,6 +32,7 @@ from kvgossip.store.base import Mark
 from kvgossip.wire.messages import Carried, Chunk, Offer, Overtaken
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
+_Decoded = tuple[int, Carried, Entry]
 
 
 class Merging:
@@ -133,23 +134,60 @@ class Merging:
 
     def _merge(self, job: MergeJob, entries: list[tuple[int, Carried]], now: Now) -> None:
         """Stage entries, each with its index in the message; a refused one is counted and named."""
-        unknown = []
-        for index, entry in entries:
-            try:
-                theirs = decode_entry(check_key(entry.key), entry.data)
-            except EncodingError as error:
-                self._refuse(job, entry.key, error)
-            else:
-                if self._is_known(job, entry, theirs):
-                    self._take_overtaken(job, index)
-                else:
-                    unknown.append((index, entry, theirs))
-        marks = self._staging.read_marks([entry.key for _, entry, _ in unknown])
+        staging = self._staging
+        unknown = self._without_known(job, self._decode(job, entries))
+        if not unknown:
+            return
+        marks = staging.read_marks([entry.key for _, entry, _ in unknown])
+        is_usual = staging.why_full is None and not self._is_judged(job.origin)
+        values: list[KvEntry] = []
         for index, entry, theirs in unknown:
+            if is_usual and isinstance(theirs, KvEntry) and index not in job.overtaken:
+                digest = staging.stage_value(entry, theirs, marks, job.sender)
+                if (
+                    digest is not None
+                ):  # nearly always. ``_stage`` would do the same, for three times the cost
+                    job.was_news[index] = 1
+                    job.news.append((entry.key, digest))
+                    values.append(theirs)
+                    continue
             try:
                 self._stage(job, index, entry, theirs, marks, now)
             except (EncodingError, CorruptRowError) as error:
                 self._refuse(job, entry.key, error)
+        if values:
+            staging.stamps.observe_all([theirs.stamp for theirs in values], now)
+            staging.stage_dots([theirs.dot for theirs in values])
+
+    def _decode(self, job: MergeJob, entries: list[tuple[int, Carried]]) -> list[_Decoded]:
+        decoded = []
+        for index, entry in entries:
+            try:
+                decoded.append((index, entry, decode_entry(check_key(entry.key), entry.data)))
+            except EncodingError as error:
+                self._refuse(job, entry.key, error)
+        return decoded
+
+    def _without_known(self, job: MergeJob, decoded: list[_Decoded]) -> list[_Decoded]:
+        """Leave out rumors of what this node holds already."""
+        if not isinstance(job.origin, RumorOrigin):
+            return decoded
+        lacked = self._staging.lacked([theirs.dot for _, _, theirs in decoded if isinstance(theirs, KvEntry)])
+        if len(lacked) == len(decoded):
+            return decoded
+        unknown = []
+        for index, entry, theirs in decoded:
+            if self._is_known(job, entry, theirs):
+                self._take_overtaken(job, index)
+            else:
+                unknown.append((index, entry, theirs))
+        return unknown
+
+    def _is_judged(self, origin: Origin) -> bool:
+        """True if even a plain value may be one that was deleted and forgotten here."""
+        return not isinstance(origin, RumorOrigin) and (
+            origin.is_behind or origin.frontier != self._frontiers.name
+        )
 
     def _is_known(self, job: MergeJob, entry: Carried, theirs: Entry) -> bool:
         """True for a rumor of what this node holds already.
@@ -157,7 +195,7 @@ class Merging:
         The dots of an ``mv`` entry do not decide that: it may have seen more than the one held here. Nor does
         that of a ``kv`` tombstone: it may be the husk of the value that is held here.
         """
-        if not isinstance(job.origin, RumorOrigin) or not self._staging.holds(theirs.dots()):
+        if not self._staging.holds(theirs.dots()):
             return False
         digest = self._staging.digest_of(entry.key, entry.data)
         if not isinstance(theirs, KvEntry):

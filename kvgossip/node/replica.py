@@ -35,11 +35,13 @@ from kvgossip.node.dispatch import Dispatch
 from kvgossip.node.forgetting.retirement import RetirementStatus
 from kvgossip.node.machines import Machines
 from kvgossip.node.members.catching_up import Stage
+from kvgossip.node.roster import Machine
 from kvgossip.node.sending import Sending
 from kvgossip.node.vital_signs import Vitals
 from kvgossip.node.watches.watch import Target, Watch
 from kvgossip.node.writing.changes import Change, Write
 from kvgossip.node.writing.local_writes import stage_change, stage_write
+from kvgossip.node.writing.merge_job import RumorOrigin
 from kvgossip.node.writing.rows import RowError
 from kvgossip.store.base import Batch, Store
 
@@ -92,7 +94,7 @@ class Replica:
         self._clock = machines.clock
         self._me = machines.me
         self._peers = machines.peers
-        self._rumors = machines.rumors
+        self._spreading = machines.spreading
         self._exchanges = machines.exchanges
         self._commits = Commits(machines)
         self._dispatch = Dispatch(machines)
@@ -129,8 +131,7 @@ class Replica:
             except (CorruptRowError, EncodingError) as error:
                 outcomes.append(error)
         self._staging.answer(ticket, Outcomes(tuple(outcomes)))
-        if self._has_work():
-            self._react(now)
+        self._react_to_news(now)
         return ticket
 
     def check(self, now: Now) -> Ticket:
@@ -220,6 +221,7 @@ class Replica:
         self._me.move(peer, api)
         self._exchanges.move(peer)
         table.set_me(me)
+        self._spreading.handle_members(now.monotonic_ms)
         self._react(now)
 
     def forget(self, replica: ReplicaId, now: Now) -> bool:
@@ -238,8 +240,10 @@ class Replica:
     def receive(self, sender: Address, data: bytes, now: Now) -> None:
         """A frame from the peer at ``sender``. Never raises for what is in it: it is counted instead."""
         if self._admission.is_started:
-            self._dispatch.receive(sender, data, now)
-            self._react(now)
+            if self._dispatch.receive(sender, data, now):
+                self._react_to_news(now, self._peers, self._exchanges, self._machines.merging)
+            else:
+                self._react(now)
 
     def handle_late(self, now: Now) -> None:
         """The deadline passed some time ago.
@@ -253,11 +257,14 @@ class Replica:
     def handle_timer(self, now: Now) -> None:
         """Do what is due. Called early, late or twice, it is harmless."""
         self._commits.handle_timer(now.monotonic_ms)
-        if self._admission.is_started:
+        if not self._admission.is_started:
+            self._catching_up.look(now.monotonic_ms)
+        elif self._roster.is_due_alone(self._spreading, now.monotonic_ms):
+            self._spreading.handle_timer(now.monotonic_ms)
+            self._react_to_news(now)
+        else:
             self._roster.handle_timer(now)
             self._react(now)
-        else:
-            self._catching_up.look(now.monotonic_ms)
 
     def handle_advertised(self, dialled: Address, advertised: Address) -> None:
         """The node that was reached at ``dialled`` calls itself ``advertised``.
@@ -276,7 +283,7 @@ class Replica:
         """Some frames for ``to`` were dropped. Anti-entropy mends what they carried."""
         self._journal.count("sends_failed")
         self._peers.handle_send_failed(to, now.monotonic_ms)
-        self._rumors.handle_send_failed(to, now.monotonic_ms)
+        self._spreading.handle_send_failed(to, now.monotonic_ms)
         self._react(now)
 
     def handle_refused(self, now: Now) -> None:
@@ -305,10 +312,10 @@ class Replica:
         is_unproven = self._machines.proof.is_needed
         if is_unproven:
             self._machines.proof.handle_timer(now)
-        if is_unproven or staged.jobs or self._has_work():
+        if is_unproven or not all(isinstance(job.origin, RumorOrigin) for job in staged.jobs):
             self._react(now)
         else:
-            self._roster.note_input(self._rumors)
+            self._react_to_news(now)
 
     def handle_commit_failed(self, batch: Batch, error: StoreError, now: Now) -> None:
         """The batch was not stored, or may not be. Everything staged on top of it is refused too."""
@@ -363,7 +370,7 @@ class Replica:
             is_started=self._admission.is_started,
             read_only_because=self.read_only_because,
             clock_correction_ms=self._clock.correction_ms,
-            hot_rumor_count=self._rumors.hot_count,
+            hot_rumor_count=self._spreading.hot_count,
             census=self._machines.recount.census,
             counters=self._counters(),
         )
@@ -448,6 +455,11 @@ class Replica:
         return self._clock.correction_ms
 
     @property
+    def spared_count(self) -> int:
+        """How many versions this node has not passed on, because their writer said that all had them."""
+        return self._spreading.spared_count
+
+    @property
     def writer(self) -> ReplicaId:
         """The id that this node issues dots under now."""
         return self._staging.writer.id
@@ -513,12 +525,17 @@ class Replica:
         self._next_ticket += 1
         return Ticket(self._next_ticket - 1)
 
-    def _has_work(self) -> bool:
-        """True if a machine has something to react to, to answer or to send.
+    def _react_to_news(self, now: Now, *concerned: Machine) -> None:
+        """``_react`` for the most frequent inputs: those of a write that is taken, committed or spread.
 
-        Asked after a client's write and its commit, which seldom concern any machine but the rumors.
+        Usually they concern the spreading and the ``concerned`` machines alone.
         """
-        return bool(self._outbox.messages or self._staging.has_answers or self._roster.has_work())
+        if self._staging.has_answers or self._roster.has_work():
+            self._react(now)
+            return
+        self._roster.note_input(self._spreading, *concerned)
+        if self._outbox.messages:
+            self._sending.send_all(now)
 
     def _react(self, now: Now) -> None:
         """Let the machines react, then answer whoever waits for nothing more, and send what is to be sent."""
@@ -534,9 +551,7 @@ class Replica:
         return {
             **self._journal.counters,
             **machines.traffic.counters(),
-            "rumors_sent": self._rumors.sent_count,
-            "rumors_useful": self._rumors.useful_count,
-            "rumors_removed": self._rumors.removed_count,
+            **self._spreading.counters(),
             "exchanges_completed": schedule.completed_count,
             "exchanges_broken": schedule.broken_count,
             "exchanges_put_off": schedule.put_off_count,

@@ -1,8 +1,8 @@
 """The roster: the machines of a node, and what each of them is called for.
 
 One input leads to one set of effects. So after an input the machines react to each other, in the order of the
-roster. A client's write and its commit seldom concern any machine but the rumors, so the machines are first
-asked whether they have work.
+roster. A write, its commit and the frames that spread it seldom concern more than a few machines, so after
+those the machines are first asked whether they have work.
 
 A deadline moves only when its machine is given something to do. So a machine is asked for it again only after
 an input that may have moved it: after most inputs that is every machine, after a client's write hardly any.
@@ -36,8 +36,8 @@ class Role:
     has_work: Callable[[], bool] | None = None
     """True if the machine has something to react to."""
     react: Callable[[Now], None] | None = None
-    """React to what other machines have found. Without ``has_work`` it is called after every input but a
-    client's write."""
+    """React to what other machines have found. Without ``has_work`` it is called after every input but
+    those of a write that is taken or spread."""
     handle_committed: Callable[[Staged], None] | None = None
     """A batch is durable, and this is what it held."""
     stage: Callable[[], None] | None = None
@@ -63,6 +63,12 @@ class Roster:
             if role.handle_timer is not None:
                 role.handle_timer(now)
 
+    def is_due_alone(self, machine: Machine, now_ms: int) -> bool:
+        """True if it is known that ``machine`` has something to do by now, and no other one."""
+        known = self._deadlines_ms
+        due = [other for other, at_ms in known.items() if at_ms is not None and at_ms <= now_ms]
+        return len(known) == len(self._timed) and due == [machine]
+
     def next_deadline_ms(self) -> int | None:
         known = self._deadlines_ms
         if len(known) < len(self._timed):
@@ -73,9 +79,10 @@ class Roster:
 
     # -- inputs
 
-    def note_input(self, machine: Machine) -> None:
-        """``machine`` was given something to do, and no other one."""
-        self._deadlines_ms.pop(machine, None)
+    def note_input(self, *machines: Machine) -> None:
+        """These machines were given something to do, and no other ones."""
+        for machine in machines:
+            self._deadlines_ms.pop(machine, None)
 
     def note_any_input(self) -> None:
         """Any machine may have been given something to do."""

@@ -14,7 +14,8 @@ We leave the paper in three places:
 * Contacts are driven by events. A round begins a few milliseconds after the first fresh news and takes along
   all other fresh news. So the round interval bounds cost, not latency.
 * The node that took a write sends it to ``own_fanout`` peers at once, as direct mail does (section 1.2), but
-  in addition to mongering. Where that reaches every peer, the others begin a round later.
+  in addition to mongering. Where that reaches every peer, the others begin a round later, and most writes
+  never become rumors (``protocol/write_log.py``).
 
 A peer that let two pushes in a row time out is left out until any frame comes from it. Its return starts an
 exchange, which brings it what it missed. Direct mail is kept for it until it is down, because only the origin
@@ -27,13 +28,14 @@ says so. At most ``PUSHES_MAX`` pushes to one peer are unanswered, and a version
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from random import Random
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
 from kvgossip.model.clock import NodeClock
+from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import encode_clock
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.trail import NO_TRAIL, Trail
@@ -129,6 +131,9 @@ class RumorMonger:
         """How many hot versions no peer is known to have. Takes a step for each hot version."""
         return sum(not rumor.knows for rumor in self._hot.values())
 
+    def is_hot(self, key: Key) -> bool:
+        return key in self._hot
+
     # -- inputs
 
     def hurry(self, now_ms: int) -> None:
@@ -156,10 +161,23 @@ class RumorMonger:
                 self._drop_if_nothing_moves(rumor)
 
     def make_hot(
-        self, key: Key, version: int, source: Address | None, now_ms: int, trail: Trail = NO_TRAIL
+        self,
+        key: Key,
+        version: int,
+        source: Address | None,
+        now_ms: int,
+        trail: Trail = NO_TRAIL,
+        *,
+        was_held: bool = False,
     ) -> None:
-        """A version is news here. ``source`` is the peer that sent it, None if a client did."""
-        old = self._hot.pop(key, None)
+        """A version is news here. ``source`` is the peer that sent it, None if a client did.
+
+        ``was_held``: it has waited for a round already, and a later version may have come meanwhile.
+        """
+        old = self._hot.get(key)
+        if was_held and old is not None and old.version != version and old.trail.includes(trail):
+            return
+        self._hot.pop(key, None)
         if old is not None and old.version == version:
             self._hot[key] = old
             if source is not None:
@@ -178,7 +196,7 @@ class RumorMonger:
         knows = set() if source is None else {source}
         rumor = Rumor(key, version, knows, is_own=source is None, trail=trail)
         self._hot[key] = rumor
-        if source is not None and not self._far and len(targets) <= self._tuning.own_fanout:
+        if source is not None and not was_held and not self._far and len(targets) <= self._tuning.own_fanout:
             # Its origin sends it to everybody just now. To make sure, this node joins in a round later.
             self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
         else:
@@ -418,11 +436,7 @@ class RumorMonger:
         peer.pushes += 1
         self.sent_count += count
         carried, offered = tuple(item for _, item in entries), tuple(item for _, item in offers)
-        overtaken = tuple(
-            Overtaken(place, encode_clock(NodeClock().with_dots(rumor.trail.overtaken)))
-            for place, rumor in enumerate(rumors)
-            if rumor.trail.overtaken
-        )
+        overtaken = encode_overtaken(enumerate(rumor.trail.overtaken for rumor in rumors))
         self._outbox.send(address, RumorPush(sequence, carried, offered, overtaken))
 
     def _skip(self, rumor: Rumor, address: Address, now_ms: int) -> None:
@@ -456,3 +470,10 @@ class RumorMonger:
         peer = self._peers.pop(address)
         while peer.queue:
             self._skip(peer.queue.popleft(), address, 0)
+
+
+def encode_overtaken(by_place: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[Overtaken, ...]:
+    """The writes that the items of a push have overtaken, as they travel."""
+    return tuple(
+        Overtaken(place, encode_clock(NodeClock().with_dots(dots))) for place, dots in by_place if dots
+    )

@@ -290,6 +290,42 @@ MUTANTS: tuple[Mutant, ...] = (
         "ClustersStayApart",
         first_seed=4,
     ),
+    # -- the log of own writes
+    Mutant(
+        "all-have-what-one-has",
+        "protocol/write_log.py",
+        "max(reader.began for reader in readers), self._settled",
+        "max(reader.began for reader in readers), max(reader.answered for reader in readers)",
+        "AllHaveIt",
+    ),
+    Mutant(
+        "all-have-what-was-sent",
+        "protocol/write_log.py",
+        "max(reader.began for reader in readers), self._settled",
+        "max(reader.began for reader in readers), min(reader.sent for reader in readers)",
+        "AllHaveIt",
+    ),
+    Mutant(
+        "all-have-what-one-has-skipped",
+        "protocol/write_log.py",
+        "max(reader.began for reader in readers), self._settled",
+        "min(reader.began for reader in readers), self._settled",
+        "AllHaveIt",
+    ),
+    Mutant(
+        "all-have-what-lies-before-an-answer",
+        "protocol/write_log.py",
+        "        while pushes and pushes[0].is_answered:\n",
+        "        while any(push.is_answered for push in pushes):\n",
+        "AllHaveIt",
+    ),
+    Mutant(
+        "all-of-other-members-have-it",
+        "protocol/held_news.py",
+        "return note.members == self.members != NOT_ALL",
+        "return note.members != NOT_ALL",
+        "AllHaveIt",
+    ),
     # -- watches
     Mutant(
         "watch-goes-on-at-a-node-that-has-seen-less",

@@ -25,6 +25,7 @@ from kvgossip.model.tallies.counted import CountedEntry
 from kvgossip.model.tallies.end_row import EndRow
 from kvgossip.node.contract.status import Checked
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
+from kvgossip.sim.checkers.all_have_it import AllHaveIt
 from kvgossip.sim.checkers.available_alone import AvailableAlone
 from kvgossip.sim.checkers.changes_add_up import ChangesAddUp
 from kvgossip.sim.checkers.clusters_stay_apart import ClustersStayApart
@@ -92,6 +93,7 @@ CHECKERS: tuple[type[Checker], ...] = (
     CopiesAreReal,
     WholeBeforeServing,
     ChangesAddUp,
+    AllHaveIt,
 )
 
 NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)

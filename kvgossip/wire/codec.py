@@ -349,6 +349,7 @@ _dot = _record(Dot, (_replica, _u64))
 _entries = _many(_carried)
 _offers = _many(_record(m.Offer, (_key, _u128, _size, _many(_dot))))
 _overtaken = _many(_record(m.Overtaken, (_u32, _any_blob)))
+_log_note = _optional_record(m.LogNote, (_u64, _u64, _u64, _u32))
 _KNOWN_FIELDS: Fields = (_replica, _u32, _u64, _u64)
 _known = _record(m.Known, _KNOWN_FIELDS)
 _maybe_known = _optional_record(m.Known, _KNOWN_FIELDS)
@@ -524,8 +525,8 @@ _TABLE: tuple[tuple[int, type, Callable[[Any], tuple[Any, ...]], Fields], ...] =
     (
         20,
         m.RumorPush,
-        lambda x: (x.sequence, x.entries, _plain_offers(x.offers), x.overtaken),
-        (_u64, _entries, _offers, _appended(_overtaken, ())),
+        lambda x: (x.sequence, x.entries, _plain_offers(x.offers), x.overtaken, x.note or ()),
+        (_u64, _entries, _offers, _appended(_overtaken, ()), _appended(_log_note, None)),
     ),
     (21, m.RumorAnswer, lambda x: (x.sequence, x.was_news), (_u64, _any_blob)),
     (22, m.RumorPull, lambda x: (), ()),

@@ -212,14 +212,35 @@ class Overtaken(NamedTuple):
     clock: bytes
 
 
+class LogNote(NamedTuple):
+    """What a push from the log of its sender's own writes says besides (``protocol/write_log.py``).
+
+    The members with the fingerprint ``members`` all have the writes at the positions from ``had_from`` to
+    before ``had_to``, and are sent those of this push. The word that all have these, too, should come
+    within ``wait_ms``.
+    """
+
+    members: int
+    had_from: int
+    had_to: int
+    wait_ms: int = 0
+
+
+NOT_ALL = 0
+"""In the place of a fingerprint: some live member does not answer, so news is to be passed on."""
+MISSED_NOTE = LogNote(NOT_ALL, 1, 0)
+"""The push has writes that its receiver has missed while it was away. They are not to be passed on."""
+
+
 @dataclass(frozen=True, slots=True)
 class RumorPush:
-    """Hot versions. Answered once they are durable."""
+    """Hot versions. Answered once they are durable; one that has only a ``note`` is not."""
 
     sequence: int
     entries: tuple[Carried, ...]
     offers: tuple[Offer, ...]
     overtaken: tuple[Overtaken, ...] = ()
+    note: LogNote | None = None
 
 
 @dataclass(frozen=True, slots=True)

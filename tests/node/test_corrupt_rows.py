@@ -58,7 +58,7 @@ def test_a_hot_row_that_cannot_be_read_is_told_and_the_timers_go_on() -> None:
     hand, peer = Hand("n1", store=store), Hand("n2", seeds=["n1"])
     run([hand, peer], 100)
     store.rots = {kv("bad")}
-    hand.put(kv("bad"), b"1")
+    hand.put(kv("bad"), bytes(5_000))  # too large for the log, which reads no rows
     hand.put(kv("good"), b"2")
     hand.commit()
     run([hand, peer], 300)

@@ -83,7 +83,7 @@ def test_an_exchange_in_which_an_entry_was_refused_takes_no_clock_over() -> None
     hand, peer = Hand("n1"), Hand("n2", seeds=["n1"])
     written = peer.write(kv("a"), b"1")
     spoilt = {"count": 0}
-    original = peer.replica._rumors._load
+    original = peer.replica._machines.rumors._load
 
     def spoil(key: Key) -> m.Carried | m.Offer | None:
         spoilt["count"] += 1
@@ -94,7 +94,7 @@ def test_an_exchange_in_which_an_entry_was_refused_takes_no_clock_over() -> None
 
     peer.replica._exchanges._load = spoil_all
     peer.replica._exchanges._answers._load = spoil_all
-    peer.replica._rumors._load = spoil
+    peer.replica._machines.rumors._load = spoil
     run([hand, peer], 30_000)
     assert spoilt["count"] > 0
     assert not hand.replica.status().clock.covers(written.dot)

@@ -54,6 +54,7 @@ MESSAGES: dict[str, m.Message] = {
     "MemberAck2": m.MemberAck2((RECORD,), (CLAIM,)),
     "MemberNews": m.MemberNews((RECORD,), (CLAIM,)),
     "RumorPush": m.RumorPush(7, (CARRIED,), (OFFER,)),
+    "RumorPush from a log": m.RumorPush(9, (CARRIED,), (), (), m.LogNote(0x0102030405060708, 3, 8, 200)),
     "RumorAnswer": m.RumorAnswer(7, b"\x01\x00"),
     "RumorPull": m.RumorPull(),
     "ChunkAsk": m.ChunkAsk(OFFER.key, OFFER.digest, 65_536),
@@ -118,6 +119,7 @@ GOLDEN: dict[str, str] = {
         "019414079192c404016b6579c405656e7472799194c40402626967c4100000000000000000000000000000fedcce0001"
         "11709292cf010203040506070809920701"
     ),
+    "RumorPush from a log": "019614099192c404016b6579c405656e747279909094cf01020304050607080308ccc8",
     "RumorAnswer": "01931507c4020100",
     "RumorPull": "019116",
     "ChunkAsk": "01941ec40402626967c4100000000000000000000000000000fedcce00010000",

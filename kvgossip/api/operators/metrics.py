@@ -50,6 +50,7 @@ ROOT_DIGITS = 12
 _COUNTERS = {
     "rumors_sent": "Versions sent to a peer as a rumor.",
     "rumors_useful": "Versions sent as a rumor that were news to the peer.",
+    "rumors_spared": "Versions not passed on, because the node that took them said that all had them.",
     "rumors_removed": "Versions that are no longer hot: known by enough peers, overwritten or given up.",
     "entries_by_rumor": "Entries from peers that were news and came by rumor.",
     "entries_by_exchange": "Entries from peers that were news and came by exchange: what it repaired.",

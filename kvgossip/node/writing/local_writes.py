@@ -9,13 +9,14 @@ clients add to, sets and maps have rules of their own (``node/writing/numbers.py
 from kvgossip.config import ENTRY_BYTES_MAX, SIBLINGS_MAX
 from kvgossip.model.cover import Cover
 from kvgossip.model.digest import entry_digest, format_digest
+from kvgossip.model.due import NEVER
 from kvgossip.model.encoding import decode_entry, encode_entry, written_bytes
 from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Key, Kind, is_whole, kind_of
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.mv import MvEntry, Sibling, find_repeated, write_mv
-from kvgossip.model.plain_encoding import TOUCH_FLAG
-from kvgossip.model.stamp import STAMP_MAX, STAMP_ZERO
+from kvgossip.model.plain_encoding import TOUCH_FLAG, encode_kv, peek_lasting
+from kvgossip.model.stamp import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.tallies.counted_encoding import COUNTED_FORMAT
 from kvgossip.node.contract.effects import Now
 from kvgossip.node.contract.results import Refusal, Refused, Unneeded, Written
@@ -24,8 +25,10 @@ from kvgossip.node.writing.ends import stage_drop, stage_renewal
 from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.numbers import stage_add, stage_put, stage_touch
 from kvgossip.node.writing.staging import Ahead, Staging
+from kvgossip.store.base import Mark
 
-_MV = int(Kind.MV)
+_KV, _MV = int(Kind.KV), int(Kind.MV)
+_new = tuple.__new__
 
 
 def stage_change(
@@ -49,6 +52,10 @@ def stage_write(
     """Refused: nothing was staged. ``ahead``: rows that were read for it. Raises ``CorruptRowError``."""
     key, value, context, condition = write
     replaced = staging.find(key, ahead)
+    if key[0] == _KV and condition is NO_CONDITION and context is None and staging.dues.are_complete:
+        last = STAMP_ZERO if replaced is None else peek_lasting(replaced)
+        if last is not None and (plain := _stage_plain(staging, write, replaced, last, now)):
+            return plain
     current = None if replaced is None else decode_entry(key, replaced)
     if key[0] > _MV or (replaced is not None and replaced[0] == COUNTED_FORMAT):
         return stage_put(staging, write, now)
@@ -99,6 +106,30 @@ def stage_write(
     staging.stamps.use(stamp, now)
     etag = entry.version(format_digest(digest), now.wall_ms)
     return Written(dot, stamp, etag, created=not _is_live(current, now), context=seen_now)
+
+
+def _stage_plain(
+    staging: Staging, write: Write, replaced: bytes | None, above: Stamp, now: Now
+) -> Written | None:
+    """The usual write at half the cost: of a ``kv`` key, without a condition, over nothing or over a lasting
+    value with the stamp ``above``. None if there is no stamp left."""
+    key, dot, stamp = write.key, staging.writer.next_dot(), staging.stamps.next(now, above=above)
+    if stamp > STAMP_MAX:
+        return None
+    entry = _new(KvEntry, (dot, stamp, write.value, None))
+    mark = None if replaced is None else _new(Mark, (entry_digest(staging.seed, key, replaced), above, NEVER))
+    staging.stage_own_dot(dot)
+    digest = staging.stage_entry(
+        key,
+        entry,
+        encode_kv(entry),
+        replaced=mark,
+        source=None,
+        becomes_hot=True,
+        old_size=len(replaced or b""),
+    )
+    staging.stamps.use(stamp, now)
+    return _new(Written, (dot, stamp, format_digest(digest), replaced is None, None, None, 0))
 
 
 def _version_digest(seed: int, key: Key, entry: Entry, data: bytes, digest: int) -> int:

@@ -6,6 +6,7 @@ from kvgossip.model.clock import NodeClock
 from kvgossip.model.frontier import NO_FRONTIER
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.verdict import ALIVE
+from kvgossip.wire.messages import LogNote
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,6 +14,7 @@ class RumorOrigin:
     """Entries came by a rumor push; its sender waits for the feedback."""
 
     sequence: int
+    note: LogNote | None = None
 
 
 @dataclass(frozen=True, slots=True)

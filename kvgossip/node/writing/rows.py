@@ -14,6 +14,7 @@ from kvgossip.wire.messages import Carried, Offer
 
 RowError = CorruptRowError | EncodingError
 """A row that the disk cannot give back, or that is no entry."""
+_new = tuple.__new__
 
 
 def _shown(seed: int, key: Key, data: bytes) -> tuple[Entry, str]:
@@ -90,7 +91,12 @@ class Rows:
     def load_many(self, keys: Sequence[Key], inline_bytes_max: int) -> list[Carried | Offer | None]:
         """The entries of ``keys`` as they travel, read together. One corrupt row fails all."""
         found = zip(keys, self._store.get_many(keys), strict=True)
-        return [self._pack(key, data, inline_bytes_max) for key, data in found]
+        return [
+            _new(Carried, (key, data))
+            if data is not None and len(data) <= inline_bytes_max
+            else self._pack(key, data, inline_bytes_max)
+            for key, data in found
+        ]
 
     def _pack(self, key: Key, data: bytes | None, inline_bytes_max: int) -> Carried | Offer | None:
         if data is None:

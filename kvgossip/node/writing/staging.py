@@ -22,7 +22,8 @@ from kvgossip.model.dot import Dot
 from kvgossip.model.due import NEVER, due_of
 from kvgossip.model.encoding import encode_clock, peek_stamp
 from kvgossip.model.entry import Entry
-from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.model.ids import Address, Key, Kind, ReplicaId
+from kvgossip.model.kv import KvEntry
 from kvgossip.model.stamp import STAMP_ZERO, Stamp
 from kvgossip.model.trail import NO_TRAIL, Trail, trail_of
 from kvgossip.node.contract.results import Result, Ticket
@@ -33,6 +34,7 @@ from kvgossip.node.writing.stamps import Stamps
 from kvgossip.node.writing.writer import META_WRITER, Writer
 from kvgossip.store.base import Batch, Mark, RowChange, Store, TreePlace
 from kvgossip.store.merkle import Mend
+from kvgossip.wire.messages import Carried
 
 META_STAMP = "stamp"
 META_TYPES = "types"
@@ -44,8 +46,13 @@ Ahead = Mapping[Key, bytes | None]
 NOTHING_AHEAD: Ahead = {}
 Marks = Mapping[Key, Mark | None]
 """Their marks."""
+_UNREAD = Mark(0, STAMP_ZERO)
+"""Decides nothing, like the mark of a number that was added to."""
 SCAN_ROWS = 64
 SCAN_BYTES = 1 << 20
+
+_KV = int(Kind.KV)
+_new = tuple.__new__
 
 
 @dataclass(slots=True)
@@ -64,9 +71,16 @@ class StagedRow:
     source: Address | None
     becomes_hot: bool
     keeps_data: bool = False
-    trail: Trail = NO_TRAIL
+    overtaken: tuple[Dot, ...] = ()
+    """The writes whose place it took before they had reached everybody."""
     is_renewal: bool = False
     """True if only the time has changed at which the value expires."""
+    old_size: int = 0
+    """The bytes of the committed row that it replaces, if that was read; else 0."""
+
+    @property
+    def trail(self) -> Trail:
+        return NO_TRAIL if self.entry is None else trail_of(self.entry, self.overtaken)
 
 
 @dataclass(slots=True)
@@ -124,7 +138,7 @@ class Staging:
         """The clock with all dots staged so far; see ``holds`` for the cheap question."""
         staged = self._gathering
         if staged.dots:
-            staged.changed.update(dot.writer for dot in staged.dots)
+            staged.changed.update([writer for writer, _ in staged.dots])
             staged.clock = staged.clock.with_dots(staged.dots)
             staged.dots = set()
         return staged.clock
@@ -146,7 +160,12 @@ class Staging:
     def holds(self, dots: Iterable[Dot]) -> bool:
         """True if the effect of every dot is staged or committed."""
         staged = self._gathering
-        return not [dot for dot in dots if dot not in staged.dots and not staged.clock.covers(dot)]
+        return staged.dots.issuperset(staged.clock.uncovered(dots))
+
+    def lacked(self, dots: Iterable[Dot]) -> set[Dot]:
+        """Those of ``dots`` whose effect is neither staged nor committed."""
+        staged = self._gathering
+        return set(staged.clock.uncovered(dots)) - staged.dots
 
     @property
     def why_full(self) -> str | None:
@@ -187,7 +206,7 @@ class Staging:
 
         They hold until the next batch is published. Empty if one of them cannot be read: ``find`` says why.
         """
-        unstaged = [key for key in keys if self._staged_row(key) is None]
+        unstaged = self._unstaged(keys)
         try:
             return dict(zip(unstaged, self._store.get_many(unstaged), strict=True))
         except CorruptRowError:
@@ -195,9 +214,9 @@ class Staging:
 
     def read_marks(self, keys: Sequence[Key]) -> Marks:
         """The marks of the same rows: cheaper still."""
-        unstaged = [key for key in keys if self._staged_row(key) is None]
+        unstaged, seed = self._unstaged(keys), self.seed
         try:
-            marks = self._store.get_marks([self._place(key) for key in unstaged])
+            marks = self._store.get_marks([(key_hash(seed, key), key) for key in unstaged])
         except CorruptRowError:
             return {}
         return dict(zip(unstaged, marks, strict=True))
@@ -242,27 +261,54 @@ class Staging:
         keeps_data: bool = False,
         overtaken: tuple[Dot, ...] = (),
         is_renewal: bool = False,
+        old_size: int = 0,
     ) -> int:
         """Replace the entry of ``key`` by one that includes it. Its dots are staged by ``stage_dots``.
 
         ``replaced`` is the mark of what ``find`` answered. ``keeps_data``: it is the same entry, which lacks
-        its due. ``overtaken``: writes that its sender said it has overtaken. Returns the digest of the new
-        entry.
+        its due. ``overtaken``: writes that its sender said it has overtaken. ``old_size``: the bytes of the
+        replaced one, if they are known. Returns the digest of the new entry.
         """
         staged = self._gathering
-        trail = trail_of(entry, overtaken)
         before = staged.rows.get(key)
         if before is not None:
-            replaced = before.old
+            replaced, old_size = before.old, before.old_size
             becomes_hot = becomes_hot or before.becomes_hot
             keeps_data = False
             is_renewal = is_renewal and before.is_renewal
-            trail = trail.after(before.trail)
+            overtaken = trail_of(entry, overtaken).after(before.trail).overtaken
             staged.bytes_count -= len(before.data or b"")
         digest = entry_digest(self.seed, key, data)
         staged.rows[key] = StagedRow(
-            entry, data, digest, due_of(entry), replaced, source, becomes_hot, keeps_data, trail, is_renewal
+            entry,
+            data,
+            digest,
+            due_of(entry),
+            replaced,
+            source,
+            becomes_hot,
+            keeps_data,
+            overtaken,
+            is_renewal,
+            old_size,
         )
+        staged.bytes_count += len(data)
+        return digest
+
+    def stage_value(self, carried: Carried, entry: KvEntry, marks: Marks, source: Address) -> int | None:
+        """``stage_entry`` for the usual entry of a peer: a ``kv`` value without a touch, whose stamp is later
+        than that of the committed row. Returns its digest.
+
+        None, and nothing is staged, for any other entry, and if its key is staged or not among the ``marks``.
+        """
+        (key, data), (_, stamp, value, touch), staged = carried, entry, self._gathering
+        if value is None or touch is not None or key[0] != _KV or key in staged.rows:
+            return None
+        mark = marks.get(key, _UNREAD)
+        if mark is not None and not 0 < mark.stamp < stamp:
+            return None
+        digest = entry_digest(self.seed, key, data)
+        staged.rows[key] = StagedRow(entry, data, digest, value.expires_ms, mark, source, False)
         staged.bytes_count += len(data)
         return digest
 
@@ -293,11 +339,10 @@ class Staging:
     def stage_dots(self, dots: Iterable[Dot]) -> None:
         """The effect of ``dots``, which came from elsewhere, is held once this batch is durable."""
         staged = self._gathering
-        for dot in dots:
-            if not staged.clock.covers(dot):
-                if self.writer.is_own(dot.writer) and dot not in staged.dots:
-                    self.renew_writer(f"another node has issued {dot} under this id")
-                staged.dots.add(dot)
+        for dot in staged.clock.uncovered(dots):
+            if self.writer.is_own(dot.writer) and dot not in staged.dots:
+                self.renew_writer(f"another node has issued {dot} under this id")
+            staged.dots.add(dot)
 
     def stage_clock(self, clock: NodeClock) -> None:
         """Take over a peer's clock as a whole: the exchange with it is complete."""
@@ -381,25 +426,7 @@ class Staging:
         if self._in_flight is not None or not self._is_write(staged):
             return None
         clock = self.clock
-        batch = Batch(meta=staged.meta, mends=staged.mends)
-        for key, row in staged.rows.items():
-            old = row.old
-            if old is not None:
-                changed = RowChange(
-                    key,
-                    key_hash(self.seed, key),
-                    row.digest,
-                    row.data,
-                    old.digest,
-                    row.due,
-                    old.due,
-                    row.keeps_data,
-                )
-            elif row.data is not None:
-                changed = RowChange(key, key_hash(self.seed, key), row.digest, row.data, None, row.due)
-            else:
-                continue  # made and removed before anything of it was written
-            batch.changes.append(changed)
+        batch = Batch(_changes_of(staged.rows, self.seed), staged.meta, staged.mends)
         if clock is not self.committed_clock or self._is_clock_anew:
             batch.meta.update(self._clock_record.records(clock, staged.changed))
         staged.stamp = self.stamps.last
@@ -475,5 +502,21 @@ class Staging:
             row = self._in_flight.rows.get(key)
         return row
 
+    def _unstaged(self, keys: Sequence[Key]) -> list[Key]:
+        gathering, in_flight = self._gathering.rows, () if self._in_flight is None else self._in_flight.rows
+        return [key for key in keys if key not in gathering and key not in in_flight]
+
     def _place(self, key: Key) -> TreePlace:
         return key_hash(self.seed, key), key
+
+
+def _changes_of(rows: Mapping[Key, StagedRow], seed: int) -> list[RowChange]:
+    changes = []
+    for key, row in rows.items():
+        old, data = row.old, row.data
+        if old is None and data is None:
+            continue  # made and removed before anything of it was written
+        old_digest, _, old_due = old or (None, None, NEVER)
+        change = key, key_hash(seed, key), row.digest, data, old_digest, row.due, old_due, row.keeps_data
+        changes.append(_new(RowChange, (*change, row.old_size)))
+    return changes

@@ -5,6 +5,8 @@ from elsewhere does not pull this node along. If this node's own clock was ahead
 that shows. But they never go back to a time up to which others have forgotten tombstones.
 """
 
+from collections.abc import Sequence
+
 from kvgossip.model.stamp import LOGIC_BITS, STAMP_ZERO, Stamp, next_stamp, observe_stamp, stamp_ms
 from kvgossip.node.contract.effects import Now
 
@@ -46,6 +48,12 @@ class Stamps:
         """A stamp came from elsewhere."""
         self.ahead_count += self.is_ahead(seen, now)
         self.last = observe_stamp(self.last, seen, wall_ms=now.wall_ms, drift_ms_max=self._drift_ms_max)
+
+    def observe_all(self, seen: Sequence[Stamp], now: Now) -> None:
+        """Several did. The latest one is all that counts, unless it is ahead."""
+        latest = max(seen, default=STAMP_ZERO)
+        for stamp in seen if self.is_ahead(latest, now) else (latest,):
+            self.observe(stamp, now)
 
     def note_forgotten(self, until: Stamp) -> None:
         """Others have forgotten tombstones up to ``until``: a write with an earlier stamp could lose to one

@@ -83,7 +83,7 @@ class Writer:
 
     def next_dot(self) -> Dot:
         """A dot that was never issued. It is committed with its entry, or no other node has seen it."""
-        return Dot(self.id, max(self.counter + 1, self._first))
+        return tuple.__new__(Dot, (self.id, max(self.counter + 1, self._first)))  # a third of the time
 
     def note_issued(self, dot: Dot) -> None:
         """A write has taken the next dot."""

@@ -5,8 +5,9 @@ short even if everything differs. What is to be given waits a little, so that mo
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
@@ -22,6 +23,9 @@ FETCH_WEIGHT_MAX = 512
 """Ranges in one ``Fetch``. While this many wait to be fetched, no more are compared."""
 GIVES_HELD_MAX = 64
 """Keys or ranges to give that wait for the comparisons to end."""
+READ_FIRST = 4
+"""How many entries are read together at first, while it is unknown how large they are. Each further group is
+twice as large, so if few fit into a message, few are read in vain."""
 _GIVE_SCAN_ROWS = 256
 
 ReadRows = Callable[[Sequence[Key]], list[Carried | Offer | None]]
@@ -139,38 +143,37 @@ class Agenda:
         entries: list[Carried] = []
         offers: list[Offer] = []
         size = later_count = 0
-        for key, is_later in self._take_keys_to_give():
-            (item,) = self._load([key])
-            later_count += is_later and item is not None
-            if isinstance(item, Carried):
-                entries.append(item)
-                size += len(key) + len(item.data)
-            elif item is not None:
-                offers.append(item)
-            if size >= self._tuning.batch_bytes_max or len(entries) >= self._tuning.batch_rows_max or offers:
-                break
+        rows_max, bytes_max = self._tuning.batch_rows_max, self._tuning.batch_bytes_max
+        together, is_full = READ_FIRST, False
+        while not is_full and (keys := self._next_keys_to_give()):
+            for item in self._load(list(islice(keys, min(together, rows_max - len(entries))))):
+                key = keys.popleft()
+                later_count += keys is self._later_keys and item is not None
+                if isinstance(item, Carried):
+                    entries.append(item)
+                    size += len(key) + len(item.data)
+                elif item is not None:
+                    offers.append(item)
+                if is_full := size >= bytes_max or len(entries) >= rows_max or bool(offers):
+                    break
+            together *= 2
         if not entries and not offers:
             return None
         return Give(self._session, sequence, tuple(entries), tuple(offers), later_count)
 
-    def _take_keys_to_give(self) -> Iterator[tuple[Key, bool]]:
-        """Keys to give, one by one: first those of ``give_later``, marked True. The caller may stop early."""
-        while self._later_keys:
-            yield self._later_keys.popleft(), True
-        while self._keys_to_give or self._to_give:
-            while self._keys_to_give:
-                yield self._keys_to_give.popleft(), False
-            if not self._to_give:
-                return
+    def _next_keys_to_give(self) -> deque[Key]:
+        """The queue whose keys are next: first those of ``give_later``. Empty if nothing is left to give."""
+        if self._later_keys:
+            return self._later_keys
+        while self._to_give and not self._keys_to_give:
             give = self._to_give[0]
             rows = self._store.scan_hashes(give.first, give.last, rows_max=_GIVE_SCAN_ROWS, after=give.after)
-            for row in rows:
-                if row.hash not in give.but:
-                    self._keys_to_give.append(row.key)
+            self._keys_to_give += [row.key for row in rows if row.hash not in give.but]
             if len(rows) < _GIVE_SCAN_ROWS:
                 self._to_give.popleft()
             else:
                 give.first, give.after = rows[-1].hash, rows[-1].key
+        return self._keys_to_give
 
     def _build_compare(self, sequence: int) -> tuple[Compare, Held]:
         ranges = self._to_compare[-COMPARED_RANGES_MAX:]

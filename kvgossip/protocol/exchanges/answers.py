@@ -17,7 +17,7 @@ from kvgossip.errors import RemoteError
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.encoding import decode_clock, encode_clock
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.exchanges.agenda import COMPARED_RANGES_MAX, FETCH_WEIGHT_MAX, ReadRows
+from kvgossip.protocol.exchanges.agenda import COMPARED_RANGES_MAX, FETCH_WEIGHT_MAX, READ_FIRST, ReadRows
 from kvgossip.protocol.exchanges.exchange import CLOCK_PART_REPLICAS
 from kvgossip.protocol.exchanges.range_view import Beside, RangeView, tied_hashes
 from kvgossip.protocol.exchanges.ranges import (
@@ -56,8 +56,6 @@ DESCRIBED_MAX = 128
 """Ranges that one ``Compared`` describes. It only names the others that differ."""
 OFFERS_MAX = 4
 """Offers of large entries in one answer."""
-READ_FIRST = 4
-"""How many entries are read together at first, while it is unknown how large they are."""
 
 ReadClock = Callable[[], tuple[NodeClock, int]]
 """The committed node clock and its hash."""

@@ -25,6 +25,7 @@ from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import History, Operation
 from kvgossip.sim.world.ledger import Durable, Ledger
 from kvgossip.sim.world.register import Register
+from kvgossip.wire.messages import LogNote
 
 _PADDING = re.compile(r"\.{3,}")
 """The dots that fill up large values of the workload: reports leave them out."""
@@ -116,6 +117,12 @@ class Checker:
 
     def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
         """A node sends a frame to another node."""
+
+    def on_spared(self, node: str, origin: str, note: LogNote, live: set[str]) -> None:
+        """A node does not pass on some writes of ``origin``, which has sent it ``note``.
+
+        ``live``: the nodes that it knows to be alive.
+        """
 
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
         """A node showed an entry to a client."""

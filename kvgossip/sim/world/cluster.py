@@ -12,7 +12,7 @@ from kvgossip.errors import StoreError
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.encoding import decode_clock
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.contract.effects import Commit, Done, Event, Notify, Send, Visible
+from kvgossip.node.contract.effects import Commit, Done, Event, Notify, Now, Send, Visible
 from kvgossip.node.replica import Replica
 from kvgossip.sim.world.checker import Checker, NodeLook, NodeState, Violation
 from kvgossip.sim.world.clock import EPOCH_MS
@@ -29,6 +29,8 @@ from kvgossip.sim.world.scheduler import MS, Scheduler
 from kvgossip.sim.world.tallies import is_tallied
 from kvgossip.sim.world.trace import Trace
 from kvgossip.store.base import Batch
+from kvgossip.wire.codec import decode
+from kvgossip.wire.messages import RumorPush
 
 ROWS_MAX = 100_000
 COPY_EVENTS = ("copy-found", "writer-renewed")
@@ -296,7 +298,19 @@ class Cluster:
                 return  # a frame of a process that is gone, on a connection that is gone
             self._connections.open(sender, receiver)
         self.trace.note(self.scheduler.now_us, receiver.name, f"receive from {sender.name}", data)
-        self.feed(receiver, lambda replica, now: replica.receive(source, data, now))
+        self.feed(receiver, partial(self._receive, sender, receiver, data))
+
+    def _receive(self, sender: SimNode, receiver: SimNode, data: bytes, replica: Replica, now: Now) -> None:
+        spared_count = replica.spared_count
+        replica.receive(sender.address, data, now)
+        if replica.spared_count > spared_count:
+            push = decode(data)
+            assert isinstance(push, RumorPush)
+            assert push.note is not None
+            views = [view for view in replica.members(now) if view.state == "alive"]
+            live = {self._by_address[view.member.peer].name for view in views}
+            for checker in self.checkers:
+                checker.on_spared(receiver.name, sender.name, push.note, live)
 
     # -- looking
 

@@ -26,6 +26,7 @@ class FrameContents:
     """Dots whose effect the sender says it holds."""
     heard_of: tuple[Dot, ...] = ()
     """Dots that the sender says exist."""
+    answer: m.RumorAnswer | None = None
 
 
 def read_frame(ledger: Ledger, data: bytes) -> FrameContents:
@@ -42,6 +43,8 @@ def read_frame(ledger: Ledger, data: bytes) -> FrameContents:
             digests = tuple((offer.key, offer.digest) for offer in message.offers)
             dots = tuple(dot for offer in message.offers for dot in offer.dots)
             return FrameContents(name, entries=entries, digests=digests, dots=dots)
+        case m.RumorAnswer():
+            return FrameContents(name, answer=message)
         case m.Chunk():
             return FrameContents(name, digests=((message.key, message.digest),) if message.data else ())
         case m.ClockShare() | m.ClockShared():

@@ -41,10 +41,10 @@ def test_a_node_that_leaves_hands_on_its_news_before_it_tells_its_peers() -> Non
     assert state_of("n2", one) == "left"
 
 
-def test_a_node_alone_leaves_at_once_with_what_it_holds() -> None:
+def test_a_node_alone_leaves_at_once_and_owes_nobody_anything() -> None:
     hand = Hand("n1")
     hand.write(kv("a"), b"1")
-    assert leave(hand, [], within_ms=1) == Left(told_count=0, unshared_count=1)
+    assert leave(hand, [], within_ms=1) == Left(told_count=0, unshared_count=0)
 
 
 def test_a_node_whose_peers_are_silent_leaves_after_its_time() -> None:

@@ -1,0 +1,209 @@
+"""Spreading: which way news takes to the other nodes.
+
+What a client wrote goes into the log of own writes, if this node sends it to all its peers at once: they are
+of one zone and no more than ``own_fanout``, and rumors are pushed to those who may lack them. All else is a
+rumor: writes in other clusters, large entries, and what came from a peer. But news that came from the log of
+a peer is held back until that one says that all have it.
+"""
+
+from collections.abc import Mapping, Sequence
+
+from xxhash import xxh3_64_intdigest
+
+from kvgossip.config import LOG_SINCE, RumorDirection, RumorTargets, Tuning
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Address, Key, StartNumber
+from kvgossip.model.member import Member
+from kvgossip.model.trail import NO_TRAIL, Trail
+from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
+from kvgossip.node.writing.staging import StagedRow
+from kvgossip.protocol.exchanges.anti_entropy import AntiEntropy
+from kvgossip.protocol.held_news import HeldNews
+from kvgossip.protocol.members.member_table import MemberTable, addresses
+from kvgossip.protocol.missed import HEALING_MS
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.rumor import RumorMonger
+from kvgossip.protocol.write_log import LOG_SEQUENCES, LogPeer, WriteLog
+from kvgossip.wire.messages import MISSED_NOTE, NOT_ALL, Carried, LogNote, RumorAnswer
+
+_News = tuple[Key, int, StagedRow | None]
+"""A key, the digest of its version, and the row that was committed for the key."""
+_new = tuple.__new__
+
+
+class Spreading:
+    """The rumors of one node, its log, and what it holds back."""
+
+    def __init__(
+        self, table: MemberTable, rumors: RumorMonger, outbox: Outbox, tuning: Tuning, start: StartNumber
+    ) -> None:
+        self._table = table
+        self._tuning = tuning
+        self._rumors = rumors
+        self._log = WriteLog(tuning, outbox, start)
+        self._held: HeldNews[_News] = HeldNews(tuning, self._pass_on_held)
+        self._may_log = (
+            tuning.rumor_targets is RumorTargets.INFORMED and tuning.rumor_direction is RumorDirection.PUSH
+        )
+        self._live_count = 0
+        self._healing_until_ms = 0
+        """Until then a peer is taken to be sending much that this node has missed."""
+
+    # -- queries
+
+    @property
+    def hot_count(self) -> int:
+        return self._rumors.hot_count + self._log.hot_count
+
+    @property
+    def unshared_count(self) -> int:
+        """How many new versions no peer is known to have."""
+        return self._rumors.unshared_count + self._log.unshared_count
+
+    @property
+    def spared_count(self) -> int:
+        return self._held.spared_count
+
+    @property
+    def was_dropped(self) -> bool:
+        """True if a version was dropped for want of room: an exchange has to bring it to the others."""
+        return self._rumors.was_dropped or bool(self._log.skipping)
+
+    def is_healing(self, now_ms: int) -> bool:
+        """True while logs carry much that this node or a peer has missed."""
+        return now_ms < self._healing_until_ms or self._log.is_healing(now_ms)
+
+    def counters(self) -> dict[str, int]:
+        rumors, log = self._rumors, self._log
+        return {
+            "rumors_sent": rumors.sent_count + log.sent_count,
+            "rumors_useful": rumors.useful_count + log.useful_count,
+            "rumors_removed": rumors.removed_count + log.added_count - log.hot_count,
+            "rumors_spared": self._held.spared_count,
+        }
+
+    # -- news
+
+    def handle_written(self, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
+        """Spread those of some durable rows that clients wrote here, with what peers have added to them."""
+        rumors, inline_bytes_max = self._rumors, self._tuning.rumor_inline_bytes_max
+        has_log, has_rumors = self._log.has_readers, bool(rumors.hot_count)
+        if not has_log and not self._table.peers:
+            return  # a node by itself: whoever joins gets them by an exchange
+        entries: list[Carried] = []
+        overtaken: dict[int, tuple[Dot, ...]] = {}
+        for key, row in rows.items():
+            if not row.becomes_hot or row.data is None or row.digest is None:
+                continue
+            is_logged = has_log and len(row.data) <= inline_bytes_max
+            if is_logged and not (has_rumors and rumors.is_hot(key)):  # else it overtakes that rumor
+                if row.overtaken:
+                    overtaken[len(entries)] = row.overtaken
+                entries.append(_new(Carried, (key, row.data)))
+            else:
+                rumors.make_hot(key, row.digest, None, now_ms, row.trail)
+        if entries:
+            self._log.add(entries, overtaken, now_ms)
+
+    def handle_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
+        """Spread the news of a message, which is durable with ``rows``."""
+        origin = job.origin
+        note = origin.note if isinstance(origin, RumorOrigin) else None
+        if note == MISSED_NOTE:
+            if job.news:
+                self._healing_until_ms = now_ms + HEALING_MS
+            return
+        news = [(k, digest, row) for k, digest in job.news if not ((row := rows.get(k)) and row.becomes_hot)]
+        if isinstance(origin, RumorOrigin) and note is not None and self._held.trusts(note):
+            if news and self._live_count > 1:
+                start = origin.sequence - len(job.was_news)
+                self._held.hold(job.sender, news, note, start=start, end=origin.sequence, now_ms=now_ms)
+            return
+        for key, digest, row in news:
+            self._rumors.make_hot(key, digest, job.sender, now_ms, _trail_of(row, digest))
+
+    def replace_dropped(self, schedule: AntiEntropy, now_ms: int) -> None:
+        """Let exchanges bring what was dropped."""
+        if self._rumors.take_dropped():
+            schedule.want_each(now_ms)
+        for peer in self._log.take_skipping():
+            schedule.want(peer, now_ms)
+
+    def hurry(self, now_ms: int) -> None:
+        """Send everything at once, because this node is about to leave."""
+        self._held.pass_on_all(now_ms)
+        self._rumors.hurry(now_ms)
+        self._log.hurry(now_ms)
+
+    # -- peers
+
+    def handle_members(self, now_ms: int) -> None:
+        """Who is live may have changed, or who this node is."""
+        table = self._table
+        live = list(table.live())
+        targets = addresses(live)
+        far = addresses(peer for peer in live if peer.member.zone != table.me.zone)
+        self._rumors.set_targets(targets, far)
+        self._live_count = len(targets)
+        if not self._may_log or far or len(targets) > self._tuning.own_fanout:
+            self._held.members = NOT_ALL
+            self._log.close(now_ms)
+            return
+        members = sorted((peer.member for peer in live), key=lambda member: (member.peer, member.replica))
+        readers = {m.peer: LogPeer(m.peer, m.replica, m.features >= LOG_SINCE) for m in members}
+        readers.pop(table.me.peer, None)  # what this node was before its directory was deleted
+        present = {member.replica for member in members}
+        down = [peer.member.replica for peer in table.waited_for() if peer.member.replica not in present]
+        self._held.members = fingerprint = _fingerprint([table.me, *members])
+        self._log.set_peers(list(readers.values()), down=down, members=fingerprint, now_ms=now_ms)
+
+    def handle_note(self, sender: Address, note: LogNote, now_ms: int) -> None:
+        """A push from the log of ``sender`` has come."""
+        if not self._table.has_news:  # else the fingerprint is about to change
+            self._held.handle_note(sender, note, now_ms)
+
+    def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
+        if answer.sequence >= LOG_SEQUENCES:
+            self._log.handle_answer(sender, answer, now_ms)
+        else:
+            self._rumors.handle_answer(sender, answer, now_ms)
+
+    def handle_heard(self, sender: Address, now_ms: int) -> bool:
+        """Any frame came from ``sender``. True if it had been left out."""
+        was_silent = self._log.handle_heard(sender, now_ms)
+        return self._rumors.handle_heard(sender, now_ms) or was_silent
+
+    def handle_send_failed(self, to: Address, now_ms: int) -> None:
+        self._rumors.handle_send_failed(to, now_ms)
+        self._log.handle_send_failed(to, now_ms)
+
+    # -- time
+
+    def handle_timer(self, now_ms: int) -> None:
+        self._held.handle_timer(now_ms)
+        self._log.handle_timer(now_ms)
+        self._rumors.handle_timer(now_ms)
+
+    def next_deadline_ms(self) -> int | None:
+        each = (self._rumors.next_deadline_ms(), self._log.next_deadline_ms(), self._held.next_deadline_ms())
+        return min([deadline_ms for deadline_ms in each if deadline_ms is not None], default=None)
+
+    def check_invariants(self) -> None:
+        self._rumors.check_invariants()
+        self._log.check_invariants()
+        self._held.check_invariants()
+
+    def _pass_on_held(self, sender: Address, news: Sequence[_News], now_ms: int) -> None:
+        for key, digest, row in news:
+            self._rumors.make_hot(key, digest, sender, now_ms, _trail_of(row, digest), was_held=True)
+
+
+def _trail_of(row: StagedRow | None, digest: int) -> Trail:
+    return NO_TRAIL if row is None or row.digest != digest else row.trail
+
+
+def _fingerprint(members: Sequence[Member]) -> int:
+    """Names a set of members with their addresses: copies of one directory have one id for a while."""
+    names = sorted(f"{member.peer} {member.replica}" for member in members)
+    fingerprint: int = xxh3_64_intdigest("\n".join(names).encode())
+    return fingerprint

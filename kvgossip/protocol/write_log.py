@@ -1,0 +1,378 @@
+"""The log of own writes: in a small cluster a node sends what its clients wrote to every peer, in order.
+
+A rumor keeps track of each version and each peer. The log keeps one *position* for each peer, and an answer
+moves it. So a write costs the same however many peers there are, apart from the frames.
+
+**All have it.** Each push says up to which position all live peers have answered, and names them by a
+fingerprint. Whoever knows the same members need not pass those writes on (``protocol/held_news.py``). If no
+push follows soon, an empty one says it.
+
+**Healing.** The position of a peer that is silent or down stays, and so does the log behind it. When the peer
+is back, it goes on at the end, and gets what it has missed beside the new writes (``protocol/missed.py``). An
+exchange follows in any case, so the log may be too short, or lost with a restart.
+
+A push is a ``RumorPush`` whose sequence is the position behind its last entry. Positions begin at a number
+that differs for each start, far above the sequences of rumors. So no answer is taken for another one.
+
+Invariants: the log has at most ``rumors_hot_max`` entries and ``LOG_BYTES_MAX`` bytes. Of a live peer,
+``began <= answered <= sent <= end``, and it has answered for every position from ``began`` to ``answered``.
+"""
+
+from collections import deque
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import count
+from typing import NamedTuple
+
+from kvgossip.config import Tuning
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Address, ReplicaId, StartNumber
+from kvgossip.protocol.missed import LOG_BYTES_MAX, MISSED_SEQUENCES, Missed, bytes_of
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.rumor import OVERTAKEN_BYTES, PUSHES_MAX, TIMEOUTS_MAX, encode_overtaken
+from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
+
+LOG_SEQUENCES = 1 << 62
+"""Sequences from this one on belong to the log, and the last of them to what peers have missed."""
+GATHER_MS = 20
+"""While a push is unanswered, further writes gather for this long, unless they fill a batch."""
+WAIT_ROUND_TRIPS = 4
+"""Peers are asked to wait for the word that all have a write for this many round trips to the slowest one."""
+TELL_PARTS = 5
+"""That all have a write waits for the next push, for one part in this many of ``rumor_interval_ms``."""
+
+
+class LogPeer(NamedTuple):
+    """A live peer. ``knows_log`` is False for release 0.2.0, which takes every push for a rumor."""
+
+    address: Address
+    replica: ReplicaId
+    knows_log: bool
+
+
+@dataclass(slots=True)
+class _Push:
+    """An unanswered push, or one behind an unanswered one."""
+
+    sequence: int
+    count: int
+    sent_ms: int
+    is_answered: bool = False
+
+
+@dataclass(slots=True)
+class _Reader:
+    """How far one peer is in the log."""
+
+    peer: LogPeer
+    missed: Missed
+    began: int
+    answered: int
+    sent: int
+    told: int = 0
+    """The last position of which it was told that all have it."""
+    pushes: deque[_Push] = field(default_factory=deque)
+    round_trip_ms: int = 0
+    """How long its answers have taken lately. A slow one counts at once, quick ones little by little."""
+    timeouts: int = 0
+    again_ms: int = 0
+    """No push goes to it before this time."""
+
+    @property
+    def is_silent(self) -> bool:
+        return self.timeouts >= TIMEOUTS_MAX
+
+
+class WriteLog:
+    """The writes of one start that some peer may lack, and how far each peer is."""
+
+    def __init__(self, tuning: Tuning, outbox: Outbox, start_number: StartNumber) -> None:
+        self._tuning = tuning
+        self._outbox = outbox
+        self._entries: list[Carried] = []
+        self._overtaken: dict[int, tuple[Dot, ...]] = {}
+        """By position, for the few entries that took the place of others within one commit."""
+        self._first = self._end = LOG_SEQUENCES + (start_number >> 3)
+        self._bytes_count = 0
+        self._missed_sequences = count(MISSED_SEQUENCES + (start_number >> 3))
+        self._readers: dict[Address, _Reader] = {}
+        self._down: dict[ReplicaId, int] = {}
+        """Where the members stand that are down."""
+        self._members = NOT_ALL
+        self._settled = self._end
+        """Up to this position all live peers have answered."""
+        self._due_ms: int | None = None
+        self._tell_ms: int | None = None
+        self.skipping: list[Address] = []
+        """Live peers that will not get some entries, until ``take_skipping``."""
+        self.added_count = self.useful_count = 0
+        self._sent_count = 0
+
+    @property
+    def has_readers(self) -> bool:
+        return bool(self._readers or self._down)
+
+    @property
+    def hot_count(self) -> int:
+        """How many entries are on their way to a peer that answers."""
+        behind = [reader.answered for reader in self._readers.values() if not reader.is_silent]
+        return self._end - min(behind, default=self._end)
+
+    @property
+    def unshared_count(self) -> int:
+        """How many entries the live peer lacks that is furthest, of those that have skipped none of them."""
+        readers = [r for r in self._readers.values() if r.began <= self._settled or len(r.missed)]
+        return min((self._end - reader.answered + len(reader.missed) for reader in readers), default=0)
+
+    @property
+    def sent_count(self) -> int:
+        return self._sent_count + sum(reader.missed.sent_count for reader in self._readers.values())
+
+    def is_healing(self, now_ms: int) -> bool:
+        """True while some peer gets much that it has missed."""
+        return any(now_ms < reader.missed.busy_until_ms for reader in self._readers.values())
+
+    # -- inputs
+
+    def set_peers(
+        self, live: Sequence[LogPeer], *, down: Collection[ReplicaId], members: int, now_ms: int
+    ) -> None:
+        """Who gets the log, and for whom it is kept. ``members`` is the fingerprint of ``live`` and this
+        node."""
+        before, self._readers, self._members = self._readers, {}, members
+        positions = self._down | {reader.peer.replica: reader.answered for reader in before.values()}
+        for peer in live:
+            reader = before.get(peer.address)
+            if reader is None or reader.peer != peer:
+                position = positions.get(peer.replica, self._end)
+                missed = Missed(
+                    peer.address,
+                    self._tuning,
+                    self._outbox,
+                    self._missed_sequences,
+                    takes_many=peer.knows_log,
+                )
+                reader = _Reader(peer, missed, position, position, position)
+                self._bring_back(reader, now_ms)
+            self._readers[peer.address] = reader
+        gone = [reader for address, reader in before.items() if self._readers.get(address) is not reader]
+        self._sent_count += sum(reader.missed.sent_count for reader in gone)
+        self._down = {replica: positions[replica] for replica in down if replica in positions}
+        self._settle(now_ms)
+
+    def add(self, entries: Sequence[Carried], overtaken: Mapping[int, tuple[Dot, ...]], now_ms: int) -> None:
+        """Writes of this node's clients are durable. ``overtaken`` goes by the index in ``entries``."""
+        for index, dots in overtaken.items():
+            self._overtaken[self._end + index] = dots
+        self._entries += entries
+        self._end += len(entries)
+        self._bytes_count += bytes_of(entries)
+        self.added_count += len(entries)
+        self._want_send(now_ms + self._tuning.rumor_coalesce_ms)
+        if len(self._entries) > self._tuning.rumors_hot_max or self._bytes_count > LOG_BYTES_MAX:
+            self._make_room(now_ms)
+
+    def close(self, now_ms: int) -> None:
+        """The log is not used any more, until ``set_peers``."""
+        self.skipping += [address for address, r in self._readers.items() if r.answered < self._end]
+        self.set_peers((), down=(), members=NOT_ALL, now_ms=now_ms)
+
+    def take_skipping(self) -> list[Address]:
+        """The peers to which an exchange has to bring what the log does not."""
+        taken, self.skipping = self.skipping, []
+        return taken
+
+    def hurry(self, now_ms: int) -> None:
+        """Send everything at once, because this node is about to leave."""
+        self._want_send(now_ms)
+
+    def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
+        """Ignored if it is late, doubled or of another length than the push."""
+        reader = self._readers.get(sender)
+        if reader is None:
+            return
+        if answer.sequence >= MISSED_SEQUENCES:
+            if reader.missed.handle_answer(answer, now_ms):
+                self.useful_count += answer.was_news.count(1)
+            return
+        pushes, named = reader.pushes, (answer.sequence, len(answer.was_news), False)
+        push = next((push for push in pushes if (push.sequence, push.count, push.is_answered) == named), None)
+        if push is None:
+            return
+        push.is_answered = True
+        reader.round_trip_ms = max(now_ms - push.sent_ms, reader.round_trip_ms * 7 // 8)
+        self.useful_count += answer.was_news.count(1)
+        while pushes and pushes[0].is_answered:
+            reader.answered, reader.timeouts = pushes.popleft().sequence, 0
+        self._settle(now_ms)
+        if self._due_ms is None or self._end - reader.sent >= self._tuning.batch_rows_max:
+            self._send(reader, now_ms)
+        elif reader.sent < self._end:
+            self._want_send(now_ms + self._tuning.rumor_coalesce_ms)
+
+    def handle_heard(self, sender: Address, now_ms: int) -> bool:
+        """Any frame came from ``sender``: it is reachable. True if it had been left out."""
+        reader = self._readers.get(sender)
+        if reader is None:
+            return False
+        if not reader.is_silent:
+            reader.missed.handle_heard(now_ms)
+            return False
+        self._bring_back(reader, now_ms)
+        self._settle(now_ms)
+        return True
+
+    def handle_send_failed(self, to: Address, now_ms: int) -> None:
+        """What was on its way to ``to`` may be lost."""
+        reader = self._readers.get(to)
+        if reader is not None:
+            reader.missed.handle_lost()
+            if reader.pushes:
+                self._go_back(reader, now_ms + self._tuning.rumor_interval_ms)
+
+    def handle_timer(self, now_ms: int) -> None:
+        late_ms = now_ms - self._tuning.rumor_timeout_ms
+        for reader in self._readers.values():
+            if reader.pushes and reader.pushes[0].sent_ms <= late_ms:
+                self._go_back(reader, now_ms)
+            reader.missed.handle_timer(now_ms)
+        if self._due_ms is not None and self._due_ms <= now_ms:
+            self._due_ms = None
+            for reader in self._readers.values():
+                self._send(reader, now_ms)
+        if self._tell_ms is not None and self._tell_ms <= now_ms:
+            self._tell_ms = None
+            self._tell()
+
+    def next_deadline_ms(self) -> int | None:
+        deadlines = [due_ms for due_ms in (self._due_ms, self._tell_ms) if due_ms is not None]
+        for reader in self._readers.values():
+            if reader.pushes:
+                deadlines.append(reader.pushes[0].sent_ms + self._tuning.rumor_timeout_ms)
+            if reader.missed.deadline_ms is not None:
+                deadlines.append(reader.missed.deadline_ms)
+        return min(deadlines, default=None)
+
+    def check_invariants(self) -> None:
+        assert self._end - self._first == len(self._entries) <= self._tuning.rumors_hot_max
+        assert bytes_of(self._entries) == self._bytes_count <= LOG_BYTES_MAX
+        assert all(self._first <= position < self._end for position in self._overtaken)
+        assert all(self._first <= position <= self._end for position in self._down.values())
+        for reader in self._readers.values():
+            assert max(self._first, reader.began) <= reader.answered <= reader.sent <= self._end
+            assert reader.answered + sum(push.count for push in reader.pushes) == reader.sent
+            assert len(reader.pushes) <= PUSHES_MAX
+            reader.missed.check_invariants()
+            is_moved = reader.pushes or self._due_ms is not None or reader.is_silent
+            assert is_moved or reader.sent == self._end, "writes that nothing will send"
+
+    # -- new writes
+
+    def _want_send(self, at_ms: int) -> None:
+        if self._due_ms is None or at_ms < self._due_ms:
+            self._due_ms = at_ms
+
+    def _send(self, reader: _Reader, now_ms: int) -> None:
+        """Send a peer as much as it may have unanswered."""
+        rows_max = self._tuning.batch_rows_max
+        while reader.sent < self._end and len(reader.pushes) < PUSHES_MAX and not reader.is_silent:
+            ready_ms = reader.again_ms
+            if reader.pushes and self._end - reader.sent < rows_max:
+                ready_ms = reader.pushes[-1].sent_ms + GATHER_MS
+            if now_ms < ready_ms:
+                self._want_send(ready_ms)
+                return
+            entries, overtaken = self._batch_at(reader.sent)
+            reader.sent += len(entries)
+            reader.pushes.append(_Push(reader.sent, len(entries), now_ms))
+            self._sent_count += len(entries)
+            note = self._note()
+            reader.told = note.had_to
+            self._outbox.send(
+                reader.peer.address, RumorPush(reader.sent, entries, (), encode_overtaken(overtaken), note)
+            )
+
+    def _batch_at(self, start: int) -> tuple[tuple[Carried, ...], list[tuple[int, tuple[Dot, ...]]]]:
+        """The entries of one push, and by their index the writes that they have overtaken."""
+        index, bytes_max = start - self._first, self._tuning.batch_bytes_max
+        entries = self._entries[index : index + self._tuning.batch_rows_max]
+        if not self._overtaken and self._bytes_count < bytes_max:  # nearly always
+            return tuple(entries), []
+        overtaken: list[tuple[int, tuple[Dot, ...]]] = []
+        size = 0
+        for place, (key, data) in enumerate(entries):
+            if size >= bytes_max:
+                return tuple(entries[:place]), overtaken
+            size += len(key) + len(data)
+            if dots := self._overtaken.get(start + place):
+                overtaken.append((place, dots))
+                size += OVERTAKEN_BYTES * len(dots)
+        return tuple(entries), overtaken
+
+    def _go_back(self, reader: _Reader, again_ms: int) -> None:
+        """A push was not answered. It is sent once more, and after that the peer is silent."""
+        reader.pushes.clear()
+        reader.sent, reader.again_ms = reader.answered, again_ms
+        reader.timeouts += 1
+        self._want_send(again_ms)
+
+    # -- all have it
+
+    def _note(self) -> LogNote:
+        readers = self._readers.values()
+        if any(reader.timeouts for reader in readers):
+            return LogNote(NOT_ALL, 0, 0)
+        wait_ms = WAIT_ROUND_TRIPS * max(reader.round_trip_ms for reader in readers)
+        return LogNote(self._members, max(reader.began for reader in readers), self._settled, wait_ms)
+
+    def _settle(self, now_ms: int) -> None:
+        """Positions have moved: see what all live peers have, and drop what nobody needs."""
+        settled = min((reader.answered for reader in self._readers.values()), default=self._end)
+        if settled > self._settled and self._tell_ms is None and len(self._readers) > 1:
+            self._tell_ms = now_ms + self._tuning.rumor_interval_ms // TELL_PARTS
+        self._settled = settled
+        self._drop_before(min([settled, *self._down.values()]))
+
+    def _tell(self) -> None:
+        """Tell those who were sent nothing since that all have some writes."""
+        if len(self._readers) < 2:
+            return
+        note = self._note()
+        for address, reader in self._readers.items():
+            if note.had_to > max(note.had_from, reader.told) and reader.peer.knows_log:
+                reader.told = note.had_to
+                self._outbox.send(address, RumorPush(0, (), (), (), note))
+
+    # -- what a peer has missed
+
+    def _bring_back(self, reader: _Reader, now_ms: int) -> None:
+        """A peer goes on at the end of the log. What lies before is sent beside that."""
+        lacked = self._entries[reader.answered - self._first :]
+        reader.began = reader.answered = reader.sent = self._end
+        reader.timeouts = reader.again_ms = 0
+        reader.missed.begin(lacked, now_ms)
+
+    # -- room
+
+    def _make_room(self, now_ms: int) -> None:
+        """The log is too long. Those who are furthest behind skip all of it, and get it by an exchange."""
+        while len(self._entries) > self._tuning.rumors_hot_max or self._bytes_count > LOG_BYTES_MAX:
+            self._down = {replica: at for replica, at in self._down.items() if at > self._first}
+            for reader in self._readers.values():
+                if reader.answered == self._first:
+                    reader.pushes.clear()
+                    reader.began = reader.answered = reader.sent = self._end
+                    if not reader.is_silent:
+                        self.skipping.append(reader.peer.address)
+            self._settle(now_ms)
+
+    def _drop_before(self, position: int) -> None:
+        first = self._first
+        if position <= first:
+            return
+        self._bytes_count -= bytes_of(self._entries[: position - first])
+        del self._entries[: position - first]
+        self._first = position
+        if self._overtaken:
+            for dropped in range(first, position):
+                self._overtaken.pop(dropped, None)
