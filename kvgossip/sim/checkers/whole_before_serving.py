@@ -3,8 +3,8 @@
 Else its clients find nothing under keys that exist, and write a default over the real value. Complete means
 all keys that some other node held when this one started, or that one which served held when it began to copy.
 One that it cannot know of does not count: a node that has not reached the others yet. A node that reaches no
-complete copy for long serves what it has, and logs that. A damaged disk gives what it has left: nobody can
-tell that it had more.
+complete copy for long serves what it has, and logs that. A damaged disk gives what it has left, and so does
+a directory that was put back: nobody can tell that there was more.
 """
 
 from kvgossip.model.ids import Key
@@ -36,8 +36,11 @@ class WholeBeforeServing(Checker):
 
     def on_replaced(self, node: str) -> None:
         self._damaged.discard(node)
-        for held in self._held.values():
+        rows = self._ledger.disks[node].rows
+        for other, held in self._held.items():
             held.pop(node, None)
+            if rows and other != node:
+                held[node] = set(rows)
 
     def on_damaged(self, node: str) -> None:
         self._damaged.add(node)
