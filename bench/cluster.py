@@ -6,6 +6,9 @@ on the others a moment later. So after each turn the bench waits until every wri
 how long that took: kvgossip's nodes must have equal roots, etcd's members the same last index. Keys that were
 written last at each node are then read at all of them.
 
+``--before DIR`` adds a third cluster with the code of another checkout. Processor time is that of the nodes,
+from the first PUT of a turn until all have every write.
+
 Not to be run at real-time priority: etcd's threads spin for a moment before they sleep, and so starve it.
 """
 
@@ -15,28 +18,46 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import NamedTuple
 from urllib.error import URLError
 from urllib.request import Request, urlopen
 
+from bench.checkout import use_checkout
 from bench.environment import Figures, write_result
 from bench.peer_servers import HERE
-from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
+from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess, free_addresses
 
-NODES = 3
-CONNECTIONS_A_NODE = 21
+CONNECTIONS = 64
+"""To all nodes together."""
+ETCD_MEMBERS_MAX = 7
+"""A larger cluster is measured without etcd."""
+TARGETS_OF_MANY = {"cpu_to_before": 0.5}
 MARKERS = 20
 SETTLE_TIMEOUT_S = 60.0
 START_TIMEOUT_S = 20.0
-TARGETS_MIN = {"put_to_etcd_v2": 0.8}
+TARGETS_MIN = {"put_to_etcd_v2": 1.0}
 
 KV_PREFIX, ETCD_PREFIX = "/v1/kv/k/", "/v2/keys/k/"
 
 
+class Side(NamedTuple):
+    """A cluster that is measured. ``state`` is the same at all its addresses once they have every write."""
+
+    name: str
+    addresses: list[str]
+    prefix: str
+    body: str
+    state: Callable[[str], object]
+    nodes: Sequence[NodeProcess] = ()
+
+
 def main(arguments: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench cluster")
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with")
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--runs", type=int, default=5, help="turns (default 5)")
     parser.add_argument("--seconds", type=int, default=4, help="of each measurement (default 4)")
@@ -45,44 +66,71 @@ def main(arguments: list[str]) -> None:
         raise SystemExit("this needs wrk and etcd: apt-get install wrk etcd-server")
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="kvgossip-cluster-")))
-        nodes = cleanup.enter_context(LocalCluster(NODES))
-        nodes.start()
-        nodes.wait_ready()
-        apis = [node.api for node in nodes.nodes]
-        members = cleanup.enter_context(etcd_cluster(directory))
-        put(apis, KV_PREFIX, "raw", options.keys, 1)  # both have seen some of the keys
-        put(members, ETCD_PREFIX, "form", options.keys, 1)
-        runs = [measure(apis, members, options.keys, options.seconds) for _ in range(options.runs)]
+        sides = [our_side("kvgossip", cleanup.enter_context(LocalCluster(options.nodes)), None)]
+        if options.before is not None:
+            sides.append(
+                our_side("before", cleanup.enter_context(LocalCluster(options.nodes)), options.before)
+            )
+        if options.nodes <= ETCD_MEMBERS_MAX:
+            members = cleanup.enter_context(etcd_cluster(directory, options.nodes))
+            sides.append(Side("etcd_v2", members, ETCD_PREFIX, "form", index_of))
+        for side in sides:  # each has seen some of the keys
+            put(side.addresses, side.prefix, side.body, options.keys, 2)
+        runs = [measure(sides, options.keys, options.seconds) for _ in range(options.runs)]
     parameters: dict[str, object] = {
-        "nodes": NODES,
+        "nodes": options.nodes,
         "keys": options.keys,
         "value_bytes": 100,
-        "connections_a_node": CONNECTIONS_A_NODE,
+        "connections_a_node": CONNECTIONS // options.nodes,
         "seconds": options.seconds,
     }
-    write_result("cluster", parameters, runs, {}, targets_min=TARGETS_MIN)
+    if options.nodes == 3:
+        write_result("cluster", parameters, runs, {}, targets_min=TARGETS_MIN)
+    else:
+        targets = TARGETS_OF_MANY if options.nodes > ETCD_MEMBERS_MAX else {}
+        write_result(f"cluster-{options.nodes}-nodes", parameters, runs, targets)
 
 
-def measure(apis: list[str], members: list[str], keys: int, seconds: int) -> Figures:
+def our_side(name: str, cluster: LocalCluster, checkout: Path | None) -> Side:
+    """Start a cluster, with this code or that of ``checkout``."""
+    for node in cluster.nodes:
+        use_checkout(node, checkout)
+    cluster.start()
+    cluster.wait_ready()
+    return Side(name, [node.api for node in cluster.nodes], KV_PREFIX, "raw", root_of, cluster.nodes)
+
+
+def measure(sides: list[Side], keys: int, seconds: int) -> Figures:
     """One turn of each. Raises ``RuntimeError`` if a write is missing on a node."""
     figures: Figures = {}
-    for name, addresses, prefix, body, state in (
-        ("kvgossip", apis, KV_PREFIX, "raw", root_of),
-        ("etcd_v2", members, ETCD_PREFIX, "form", index_of),
-    ):
+    for name, addresses, prefix, body, state, nodes in sides:
+        cpu_before_s = sum(node.cpu_seconds for node in nodes)
         per_s, p99_ms = put(addresses, prefix, body, keys, seconds)
         figures[f"put_per_s_{name}"] = per_s
         figures[f"put_p99_ms_{name}"] = p99_ms
         written = write_markers(addresses, prefix, body)
         figures[f"settled_s_{name}"] = settle(addresses, state)
+        if nodes:
+            cpu_s = sum(node.cpu_seconds for node in nodes) - cpu_before_s
+            figures[f"cpu_us_{name}"] = 1e6 * cpu_s / (per_s * seconds + len(written)) / len(nodes)
         check_markers(addresses, prefix, written)
-    figures["put_to_etcd_v2"] = figures["put_per_s_kvgossip"] / figures["put_per_s_etcd_v2"]
+    for other in sides[1:]:
+        figures[f"put_to_{other.name}"] = figures["put_per_s_kvgossip"] / figures[f"put_per_s_{other.name}"]
+    if "cpu_us_before" in figures:
+        figures["cpu_to_before"] = figures["cpu_us_kvgossip"] / figures["cpu_us_before"]
     return figures
 
 
 def put(addresses: list[str], prefix: str, body: str, keys: int, seconds: int) -> tuple[float, float]:
     """PUTs a second to all nodes together, and the greatest of their 99th percentiles."""
-    shape = ("wrk", "-t1", f"-c{CONNECTIONS_A_NODE}", f"-d{seconds}s", "-s", str(HERE / "peers.lua"))
+    shape = (
+        "wrk",
+        "-t1",
+        f"-c{CONNECTIONS // len(addresses)}",
+        f"-d{seconds}s",
+        "-s",
+        str(HERE / "peers.lua"),
+    )
     loads = [
         subprocess.Popen(
             [*shape, f"http://{address}", "--", prefix, str(keys), "0", body],
@@ -100,7 +148,7 @@ def put(addresses: list[str], prefix: str, body: str, keys: int, seconds: int) -
 def write_markers(addresses: list[str], prefix: str, body: str) -> dict[str, str]:
     """The last writes of a turn, some at each node: key to value."""
     written = {}
-    for number in range(MARKERS * len(addresses)):
+    for number in range(MARKERS):
         key, value = f"marker-{number}", str(time.monotonic_ns())
         sent = f"value={value}" if body == "form" else value
         headers = {"Content-Type": "application/x-www-form-urlencoded"} if body == "form" else {}
@@ -147,10 +195,10 @@ def call(
 
 
 @contextmanager
-def etcd_cluster(directory: Path) -> Iterator[list[str]]:
-    """Three members on loopback; yields where they answer clients."""
-    addresses = free_addresses(2 * NODES)
-    clients, peers = addresses[:NODES], addresses[NODES:]
+def etcd_cluster(directory: Path, count: int) -> Iterator[list[str]]:
+    """Members on loopback; yields where they answer clients."""
+    addresses = free_addresses(2 * count)
+    clients, peers = addresses[:count], addresses[count:]
     cluster = ",".join(f"e{number}=http://{peer}" for number, peer in enumerate(peers))
     with ExitStack() as cleanup:
         for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):

@@ -12,11 +12,13 @@ from kvgossip.model.clock import NodeClock
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import encode_clock, encode_entry
+from kvgossip.model.frontier import FIRST
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.stamp import Stamp, stamp_at
 from kvgossip.model.value import Value
+from kvgossip.node.frontiers import META_FRONTIER
 from kvgossip.node.writing.clock_record import META_CLOCK
 from kvgossip.store.base import Batch, RowChange
 from kvgossip.store.rocks.store import RocksStore
@@ -57,6 +59,7 @@ def fill(store: RocksStore, digest_seed: int, entries: int) -> None:
             batch.changes.append(RowChange(key, key_hash(digest_seed, key), digest, data, None))
         last = min(start + BATCH_ROWS, entries)
         batch.meta[META_CLOCK] = encode_clock(NodeClock({WRITER: ((1, last),)}))
+        batch.meta[META_FRONTIER] = FIRST.encode()  # or the first start takes it for one of release 0.1.0
         store.prepare(batch)
         store.write(batch)
         store.publish(batch)

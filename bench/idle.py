@@ -1,13 +1,16 @@
 """Idle: what nodes without clients use of the processor and send, in all.
 
 Every node is in a network namespace of its own, so what it sends is counted by the kernel, with all headers
-and acknowledgements. Needs root, iproute2, iptables.
+and acknowledgements. With ``--before DIR`` every other node runs the code of another checkout, so both are
+measured in the same seconds. Needs root, iproute2, iptables.
 """
 
 import argparse
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
+from bench.checkout import use_checkout
 from bench.environment import Figures, write_result
 from bench.namespaces import Network, network
 from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster, NodeProcess
@@ -29,10 +32,16 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("--settle", type=float, default=30.0, help="seconds from the start that do not count")
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with")
     options = parser.parse_args(arguments)
-    runs = [measure(options.nodes, options.settle, options.seconds) for _ in range(options.runs)]
+    if options.before is None:
+        runs = [measure(options.nodes, options.settle, options.seconds) for _ in range(options.runs)]
+    else:
+        runs = compare(options.nodes, options.settle, options.seconds, options.runs, options.before)
     parameters = {"nodes": options.nodes, "settle_s": options.settle, "seconds": options.seconds}
     targets = TARGETS_FEW if options.nodes <= FEW else TARGETS_MANY
+    if options.before is not None:
+        targets = {"cpu_to_before": 0.75}
     write_result(f"idle-{options.nodes}-nodes", parameters, runs, targets)
 
 
@@ -41,6 +50,26 @@ def measure(count: int, settle_s: float, seconds: float) -> Figures:
         start(cluster.nodes)
         time.sleep(settle_s)
         return rest(cluster.nodes, net, seconds)
+
+
+def compare(count: int, settle_s: float, seconds: float, turns: int, before: Path) -> list[Figures]:
+    """Turns of one cluster, half of which runs the code in ``before``."""
+    with LocalCluster(count) as cluster, network(cluster.nodes):
+        halves = cluster.nodes[::2], cluster.nodes[1::2]
+        for node in halves[1]:
+            use_checkout(node, before)
+        start(cluster.nodes)
+        time.sleep(settle_s)
+        runs = []
+        for _ in range(turns):
+            first = [sum(node.cpu_seconds for node in half) for half in halves]
+            time.sleep(seconds)
+            now, was = (
+                (sum(node.cpu_seconds for node in half) - used) / len(half) / seconds
+                for half, used in zip(halves, first, strict=True)
+            )
+            runs.append({"idle_cpu_share": now, "idle_cpu_share_before": was, "cpu_to_before": now / was})
+        return runs
 
 
 def start(nodes: Sequence[NodeProcess]) -> None:

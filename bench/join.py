@@ -1,4 +1,4 @@
-"""An empty node joins a full one: how long until it holds all, and what the clients of the source notice.
+"""An empty node joins a full one: how long from its start to equal roots, and what clients notice.
 
 The directory of the source is filled beforehand (``filled.py``).
 """
@@ -6,14 +6,18 @@ The directory of the source is filled beforehand (``filled.py``).
 import argparse
 import asyncio
 import json
+import shutil
 import time
+from contextlib import suppress
+from pathlib import Path
 
+from bench.checkout import use_checkout
 from bench.environment import Figures, percentile, write_result
 from bench.filled import fill_directory, name_of
 from bench.http_load import Connection, at_rate, connections
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
-TARGETS = {"complete_s": 45.0, "source_get_p99_ms": 20.0}
+TARGETS = {"complete_s": 20.0, "source_get_p99_ms": 20.0}
 GET_RATE_HZ = 200.0
 COMPLETE_TIMEOUT_S = 300.0
 
@@ -22,27 +26,41 @@ def main(arguments: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench join")
     parser.add_argument("--entries", type=int, default=1_000_000)
     parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with, in turns")
     options = parser.parse_args(arguments)
-    runs = [asyncio.run(measure(options.entries)) for _ in range(options.runs)]
+    runs = []
+    with LocalCluster(1) as filled:
+        fill_directory(filled.nodes[0], options.entries)
+        for _ in range(options.runs):
+            figures = asyncio.run(measure(filled.nodes[0].data_dir, options.entries, None))
+            if options.before is not None:
+                before = asyncio.run(measure(filled.nodes[0].data_dir, options.entries, options.before))
+                figures["complete_s_before"] = before["complete_s"]
+                figures["complete_to_before"] = figures["complete_s"] / before["complete_s"]
+            runs.append(figures)
     write_result("join", {"entries": options.entries, "value_bytes": 100}, runs, TARGETS)
 
 
-async def measure(entries: int) -> Figures:
-    with LocalCluster(2, flags=("--trace", "{dir}/{name}.trace")) as cluster:
+async def measure(filled: Path, entries: int, checkout: Path | None) -> Figures:
+    """``filled``: the directory of which the source gets a copy."""
+    with LocalCluster(2) as cluster:
         source, joiner = cluster.nodes
-        fill_directory(source, entries)
+        shutil.copytree(filled, source.data_dir, dirs_exist_ok=True)
+        for node in cluster.nodes:
+            use_checkout(node, checkout)
         source.start()
         source.wait_ready()
-        quiet_ms = await _gets_during(source, entries, asyncio.sleep(5.0))
+        quiet_ms = await _gets_during(source, entries, asyncio.sleep(2.0))
         started_s = time.monotonic()
         joiner.start()
-        ready_s = await asyncio.to_thread(joiner.wait_ready)
         busy_ms = await _gets_during(source, entries, wait_equal(source, joiner))
         complete_s = time.monotonic() - started_s
+        await asyncio.to_thread(joiner.wait_ready)
         await verify_sample(source, joiner, entries)
         return {
-            "complete_s": complete_s - ready_s,
-            "with_start_s": complete_s,
+            "complete_s": complete_s,
+            "joiner_cpu_s": joiner.cpu_seconds,
+            "source_cpu_s": source.cpu_seconds,
             "source_get_p50_ms": percentile(busy_ms, 0.50),
             "source_get_p99_ms": percentile(busy_ms, 0.99),
             "source_get_max_ms": max(busy_ms),
@@ -54,12 +72,13 @@ async def measure(entries: int) -> Figures:
 
 async def wait_equal(one: NodeProcess, two: NodeProcess) -> None:
     """Until both have the same root. Raises ``TimeoutError``."""
-    async with asyncio.timeout(COMPLETE_TIMEOUT_S), connections([one.api, two.api]) as opened:
+    async with asyncio.timeout(COMPLETE_TIMEOUT_S):
         while True:
-            roots = [await read_root(connection) for connection in opened]
-            if roots[0] == roots[1]:
-                return
-            await asyncio.sleep(0.02)
+            with suppress(ConnectionRefusedError):  # it has just been started
+                async with connections([one.api, two.api]) as opened:
+                    if len({await read_root(connection) for connection in opened}) == 1:
+                        return
+            await asyncio.sleep(0.1)
 
 
 async def read_root(connection: Connection) -> tuple[str, int]:

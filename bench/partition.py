@@ -27,7 +27,7 @@ from bench.http_load import Connection, at_rate, connections, load_keys
 from bench.testbed import MODES, Testbed, start_testbed
 from kvgossip.model.dot import Dot
 
-TARGETS = {"converged_s": 3.0, "client_errors": 0.0}
+TARGETS = {"converged_s": 1.5, "client_errors": 0.0}
 TARGET_OF_MANY = {"payload_ratio": 2.0}
 """For thousands of entries that differ. A few cost little more than membership and the rumors under way."""
 MANY = 1_000

@@ -20,7 +20,9 @@ from bench.environment import Figures, write_result
 from bench.peer_servers import LOADS, SERVERS, Server, fill, measure, rest, running
 from bench.report import main as write_tables
 
-TARGETS_MIN = {"get_to_etcd_v2": 1.2, "put_to_etcd_v2": 1.2, "get_to_redis": 0.8}
+TARGETS_MIN = {"get_to_etcd_v2": 1.2, "put_to_etcd_v2": 1.5, "get_to_redis": 0.8}
+MANY_KEYS = 1_000_000
+TARGETS_MIN_OF_MANY = {"put_to_etcd_v2": 1.0}
 
 
 def main(arguments: list[str]) -> None:
@@ -41,7 +43,8 @@ def main(arguments: list[str]) -> None:
         "value_bytes": 100,
         "connections": {load.name: load.connections for load in LOADS},
     }
-    known = {key: target for key, target in TARGETS_MIN.items() if key in runs[0]}
+    targets = TARGETS_MIN | (TARGETS_MIN_OF_MANY if options.keys >= MANY_KEYS else {})
+    known = {key: target for key, target in targets.items() if key in runs[0]}
     write_result(f"peers_{options.keys}", parameters, runs, {}, targets_min=known)
     if options.report:
         write_tables([])

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 SIZE_INCHES = (6.4, 3.6)
+WIDE_INCHES = (8.4, 3.0)
 DPI = 110
 SHADE = "#e8c9a0"
 
@@ -24,14 +25,14 @@ def draw_all(results: dict[str, dict[str, Any]], folder: Path, wanted: Collectio
         if name in wanted:
             _draw(folder / name, fill)
 
+    if "healing.png" in wanted:
+        _draw_healing(folder / "healing.png", results["partition-divergence"], results["partition-nodes"])
     for name, result in results.items():
         if not name.startswith("partition"):
             continue
         if "series" in result:
             draw(f"{name}-residue.png", lambda axes, r=result: _residue(axes, r))
             draw(f"{name}-traffic.png", lambda axes, r=result: _traffic(axes, r))
-        elif name.endswith("-nodes"):
-            draw(f"{name}.png", lambda axes, r=result: _by_nodes(axes, r))
         elif name.endswith("-divergence"):
             draw(f"{name}.png", lambda axes, r=result: _by_difference(axes, r))
 
@@ -68,12 +69,28 @@ def _traffic(axes: "Axes", result: dict[str, Any]) -> None:
     axes.legend()
 
 
-def _by_nodes(axes: "Axes", result: dict[str, Any]) -> None:
-    nodes = [point["parameters"]["nodes"] for point in result["points"]]
-    for key, label in (("converged_s", "converged"), ("t_50_s", "half of it arrived")):
-        axes.plot(nodes, [point["median"][key] for point in result["points"]], marker="o", label=label)
-    axes.set(xlabel="nodes", ylabel="seconds since the heal", ylim=(0, None), title=_title(result))
-    axes.legend()
+def _draw_healing(path: Path, by_differences: dict[str, Any], by_nodes: dict[str, Any]) -> None:
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=WIDE_INCHES, dpi=DPI, layout="constrained")
+    left, right = figure.subplots(1, 2, sharey=True)
+    differing = [point["median"]["differing"] for point in by_differences["points"]]
+    nodes = [point["parameters"]["nodes"] for point in by_nodes["points"]]
+    for axes, result, places in ((left, by_differences, differing), (right, by_nodes, nodes)):
+        for key, label in (("converged_s", "all nodes hold the same"), ("t_50_s", "half of it has arrived")):
+            axes.plot(places, [point["median"][key] for point in result["points"]], marker="o", label=label)
+        axes.grid(alpha=0.3)
+    node_count = by_differences["points"][0]["parameters"]["nodes"]
+    left.set(
+        xscale="log", xlabel="keys that differ", ylabel="seconds since the heal", title=f"{node_count} nodes"
+    )
+    left.set_xticks(differing, [f"{count:,.0f}" for count in differing])
+    left.set_ylim(bottom=0)
+    right.set(
+        xlabel="nodes", xticks=nodes, title=f"{by_nodes['points'][0]['median']['differing']:,.0f} keys differ"
+    )
+    left.legend()
+    figure.savefig(path, metadata={"Software": None})
 
 
 def _by_difference(axes: "Axes", result: dict[str, Any]) -> None:
