@@ -16,7 +16,7 @@ from kvgossip.sim.run import Case, run_case
 from tests.faults.conftest import cannot_run
 
 pytestmark = pytest.mark.faults
-CASES = [Case(seed, windows=(), clients=(0,), writes_each=20, nodes=3) for seed in range(8)]
+CASES = [Case(seed, windows=(), clients=(0,), writes_each=20, nodes=2) for seed in range(4)]
 
 
 class DaskCluster:

@@ -54,8 +54,8 @@ def without(clause: str, path: str, old: str, new: str, case: str) -> object:
         without(
             "a rumor of a dot that was seen is no news",
             "node/merging.py",
-            "        if not isinstance(job.origin, RumorOrigin) or not self._staging.holds(theirs.dots()):\n",
-            "        if isinstance(theirs, KvEntry) or not isinstance(job.origin, RumorOrigin):\n",
+            "        if not self._staging.holds(theirs.dots()):\n",
+            "        if isinstance(theirs, KvEntry):\n",
             f"{FORGETTING}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[kv]",
         ),
         without(
