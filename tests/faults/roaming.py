@@ -7,6 +7,7 @@ from threading import Event, Thread
 
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Answer, Client, until
+from tests.releases.seen import siblings
 
 TRIES_MAX = 200
 """How often a client tries one request, each time at any of the nodes."""
@@ -46,6 +47,20 @@ class RoamingLoad:
         """Wait until ``count`` more keys are written."""
         wanted = len(self.acknowledged) + count
         until(lambda: len(self.acknowledged) >= wanted, f"{count} more writes")
+
+    def lost_at(self, node: NodeProcess) -> list[str]:
+        """The paths whose last value ``node`` does not show.
+
+        An earlier value may stand beside it: the client may have read at a node that did not have that yet.
+        """
+        client, lost = Client(node), []
+        for path, value in self.acknowledged.items():
+            is_mv = path.startswith("/v1/mv/")
+            answer = client.call("GET", path, None, {"Accept": "application/json"} if is_mv else {})
+            if value.encode() not in ([body for _, body in siblings(answer)] if is_mv else [answer.body]):
+                lost.append(path)
+        client.close()
+        return lost
 
     def _work(self, worker: int) -> None:
         random, kept, number = Random(worker), dict[str, Client](), 0

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.faults.calls import call, converged, get, members, put, status, until
+from tests.faults.calls import converged, get, members, put, status, until
 from tests.faults.conftest import MakeCluster
 from tests.faults.roaming import RoamingLoad
 
@@ -74,12 +74,7 @@ def test_a_secret_changes_under_load_without_a_failed_request_or_a_separation(
     for node in nodes:
         assert not events(node, *SEPARATED)
         assert (get(node, "before").headers["etag"], status(node)["cluster_id"]) == (etag, identity)
-        lost = [
-            path
-            for path, value in load.acknowledged.items()
-            if call(node, "GET", path).body != value.encode()
-        ]
-        assert not lost
+        assert not load.lost_at(node)
     # The root is made of the data alone: a node with the old secret computes the same.
     root = status(nodes[0])["root"]
     set_secret(cluster, f"{OLD}\n")
