@@ -10,3 +10,9 @@ from kvgossip.sim.run import run_seed
 def test_nodes_that_join_a_cluster_together_do_not_take_each_other_for_complete(seed: int) -> None:
     """An empty node had known another one as whole, from when there was no data."""
     assert run_seed(seed).violation is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [53, 57])
+def test_the_checkers_allow_a_directory_that_was_put_back_and_a_value_that_came_expired(seed: int) -> None:
+    assert run_seed(seed).violation is None

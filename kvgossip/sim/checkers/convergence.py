@@ -56,7 +56,7 @@ class Convergence(Checker):
         if self._ledger.expired_value(write) is not None:
             return  # ``LiveValuesStay`` checks whether that was right
         if write.value is None:
-            asked = [operation for operation in self._history.of_key(write.key) if operation.is_delete]
+            asked = [op for op in self._history.of_key(write.key) if op.is_delete or self._came_expired(op)]
             asked = [operation for operation in asked if self._may_be(operation, write)]
         else:
             asked = [
@@ -68,6 +68,11 @@ class Convergence(Checker):
             raise self.fail(f"{node} holds {write}, which no client asked for")
         if all(operation.outcome is Outcome.REFUSED for operation in asked):
             raise self.fail(f"{node} holds {write} of {asked[0]}, which was refused")
+
+    def _came_expired(self, operation: Operation) -> bool:
+        """True for a PUT whose value may have expired before its first commit: its node was frozen."""
+        value = operation.value
+        return operation.is_excused and value is not None and value.is_expired(self._history.wall_ms())
 
     def _may_be(self, delete: Operation, write: DiskWrite) -> bool:
         """True if ``write`` may be the effect of this delete."""
