@@ -57,6 +57,7 @@ class ServerContext(ssl.SSLContext):
 
     def __new__(cls) -> "ServerContext":
         context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python leaves this to the machine
         context.set_alpn_protocols(["http/1.1"])
         return context
 
