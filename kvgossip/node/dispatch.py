@@ -12,6 +12,8 @@ from kvgossip.node.writing.merge_job import RumorOrigin
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 
+_SPREADING = (m.RumorPush, m.RumorAnswer)
+
 
 class Dispatch:
     """Knows which machine takes which message, and when none does."""
@@ -37,7 +39,7 @@ class Dispatch:
             is_far = self._peers.is_far(sender)
             self._machines.traffic.count_received(message, len(data), is_far=is_far)
             self._receive(sender, message, news, now)
-            return news is None and isinstance(message, m.RumorPush | m.RumorAnswer)
+            return news is None and isinstance(message, _SPREADING)
         except RemoteError as error:
             self._journal.count("frames_refused")
             self._journal.log("frame-refused", peer=sender, reason=str(error))
@@ -70,17 +72,17 @@ class Dispatch:
 
     def _dispatch(self, sender: Address, message: m.Message, now: Now) -> None:
         now_ms = now.monotonic_ms
-        match message:
+        match message:  # the most frequent first
+            case m.RumorPush():
+                self._take_push(sender, message, now)
+            case m.RumorAnswer():
+                self._spreading.handle_answer(sender, message, now_ms)
             case m.Ping() | m.Ack() | m.PingReq() | m.Nack():
                 self._peers.receive(sender, message, now)
             case m.MemberSyn() | m.MemberAck() | m.MemberAck2() | m.MemberNews():
                 self._peers.receive(sender, message, now)
             case m.AggregatePush() | m.AggregateAnswer():
                 self._machines.aggregation.receive(sender, message, now_ms)
-            case m.RumorPush():
-                self._take_push(sender, message, now)
-            case m.RumorAnswer():
-                self._spreading.handle_answer(sender, message, now_ms)
             case m.RumorPull():
                 self._rumors.handle_pull(sender, now_ms)
             case m.ChunkAsk():

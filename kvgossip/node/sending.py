@@ -10,6 +10,8 @@ from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 
 _BULK = (m.RumorPush, m.Compared, m.Fetched, m.Give, m.Chunk)
+_TIMED = (m.Ping, m.Ack)
+_ABOUT_MEMBERS = (m.Hello, *MEMBER_TABLE_MESSAGES)
 
 
 class Sending:
@@ -25,7 +27,7 @@ class Sending:
     def send_all(self, now: Now) -> None:
         for to, message in self._outbox.take():
             for ready in self._peers.outgoing(to, message):
-                if isinstance(ready, m.Ping | m.Ack):
+                if isinstance(ready, _TIMED):
                     ready = replace(ready, wall_ms=min(now.wall_ms, STAMP_MS_MAX))
                 data = codec.encode(ready, self._news_beside(ready))
                 self._traffic.count_sent(ready, len(data), is_far=self._peers.is_far(to))
@@ -33,6 +35,6 @@ class Sending:
 
     def _news_beside(self, message: m.Message) -> m.MemberNews | None:
         """News of members rides along with every message that is not about members itself."""
-        if isinstance(message, (m.Hello, *MEMBER_TABLE_MESSAGES)):
+        if isinstance(message, _ABOUT_MEMBERS):
             return None
         return self._peers.membership.take_news(self._news_bytes_max)

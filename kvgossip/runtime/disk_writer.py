@@ -1,25 +1,18 @@
 """The one thread that writes to the store, so that no disk ever blocks the event loop.
 
 The replica has at most one batch in flight, so this is a thread with a mailbox, not a pool.
-
-The thread needs the interpreter lock until the disk begins to sync, and gives it up at each system call on
-the way. A busy loop would take it each time and keep it, and the disk would begin only when the loop has
-nothing left to do. So the loop lets the thread go first, and works while the disk does.
 """
 
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from threading import Lock, Thread
+from threading import Thread
 from time import monotonic
 
 from kvgossip.errors import OutcomeUnknownError, StoreError
 from kvgossip.runtime.measuring.histogram import Histogram
 from kvgossip.store.base import Batch, Store
-
-HEAD_START_S = 0.002
-"""The loop waits no longer than this for the disk to begin."""
 
 
 class StoreWriter:
@@ -39,14 +32,6 @@ class StoreWriter:
 
     def submit(self, batch: Batch) -> None:
         self._mailbox.put(batch)
-
-    def submit_first(self, batch: Batch) -> None:
-        """Submit a batch, and wait a moment until the disk has begun with it: the loop has other work."""
-        head_start = Lock()
-        head_start.acquire()
-        batch.before_wait = head_start.release
-        self._mailbox.put(batch)
-        head_start.acquire(timeout=HEAD_START_S)
 
     async def stop(self, timeout_s: float) -> bool:
         """Stop after the last batch, and close the store. False if the disk is not done after ``timeout_s``.

@@ -383,10 +383,6 @@ class Engine:
             self._note_internal_error()
             return
         self.is_ready = self.is_started and not self._replica.is_catching_up
-        if len(effects) > 1 and isinstance(last := effects[-1], Commit) and not self._has_commit_failed:
-            effects.pop()
-            self._commits_in_flight += 1
-            self._writer.submit_first(last.batch)
         for effect in effects:
             try:
                 self._perform(effect)

@@ -14,7 +14,7 @@ Reads are synchronous. Each call is bounded in rows and bytes, so a long scan ta
 goes on from the position of the last row.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -88,8 +88,6 @@ class Batch:
     """What ``prepare`` adds: the tree's records to be written with the rows."""
     tombstone_count: int = 0
     """What ``prepare`` adds: how many tombstones there are after this batch."""
-    before_wait: Callable[[], None] | None = None
-    """``write`` may call it once, when all that is left to do is to wait for the disk."""
 
 
 class Snapshot(Protocol):

@@ -171,8 +171,6 @@ class MemoryStore:
         batch.tombstone_count = self.tombstone_count + count_new_tombstones(batch.changes)
 
     def write(self, batch: Batch) -> None:
-        if batch.before_wait is not None:
-            batch.before_wait()
         assert self._written is None, "one batch at a time"
         self._written = batch
 

@@ -23,7 +23,7 @@ indexes and filters count, and nothing that grows with the rows. ``python -m ben
 
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -138,11 +138,9 @@ class Database:
         """
         self._rdict.write(batch)
 
-    def sync(self, before_wait: Callable[[], None] | None = None) -> None:
+    def sync(self) -> None:
         """Wait until the log is on the disk. Does not hold the interpreter lock."""
         end = self._synced_end.measure()
-        if before_wait is not None:
-            before_wait()
         self._rdict.flush_wal(True)
         self._synced_end.note(end)
 

@@ -227,9 +227,7 @@ class RocksStore:
         replaced_bytes = measure_replaced(batch.changes, self._database.get_many)
         garbage = self._garbage.next_record(replaced_bytes)
         try:
-            self._commit(
-                lambda: encode_batch(batch, self._format, self._database.handles, garbage), batch.before_wait
-            )
+            self._commit(lambda: encode_batch(batch, self._format, self._database.handles, garbage))
         except CommitRefusedError:
             with self._lock:
                 self._pinned = None
@@ -425,13 +423,11 @@ class RocksStore:
             self._drop_snapshots("the database had to be opened again")
         replaced.close()
 
-    def _commit(
-        self, encode: Callable[[], WriteBatch], before_wait: Callable[[], None] | None = None
-    ) -> None:
+    def _commit(self, encode: Callable[[], WriteBatch]) -> None:
         """Make records durable. Raises as ``Store.write`` does."""
         self._hand_over(encode)
         try:
-            self._database.sync(before_wait)
+            self._database.sync()
         except Exception as error:
             raise self._fail(f"a sync of the log failed: {error}") from None
 
