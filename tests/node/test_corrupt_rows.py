@@ -58,7 +58,8 @@ def test_a_hot_row_that_cannot_be_read_is_told_and_the_timers_go_on() -> None:
     hand, peer = Hand("n1", store=store), Hand("n2", seeds=["n1"])
     run([hand, peer], 100)
     store.rots = {kv("bad")}
-    hand.put(kv("bad"), bytes(5_000))  # too large for the log, which reads no rows
+    large = bytes(5_000)  # too large for the log, which reads no rows
+    hand.put(kv("bad"), large)
     hand.put(kv("good"), b"2")
     hand.commit()
     run([hand, peer], 300)
@@ -69,7 +70,7 @@ def test_a_hot_row_that_cannot_be_read_is_told_and_the_timers_go_on() -> None:
     store.rotten.clear()  # repaired
     run([hand, peer], 20_000)
     assert hand.replica.status().counters["exchanges_completed"] > before
-    assert peer.bodies(kv("bad")) == [b"1"]
+    assert peer.bodies(kv("bad")) == [large]
 
 
 def test_a_later_version_replaces_a_row_that_cannot_be_read_and_an_earlier_one_does_not() -> None:

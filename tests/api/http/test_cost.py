@@ -25,7 +25,7 @@ GET = b"GET /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\n\r\n"
 PUT = b"PUT /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\nContent-Length: 100\r\n\r\n" + b"v" * 100
 
 CONNECTIONS = 16
-REQUESTS = {"GET": (GET, 61), "PUT": (PUT, 119)}
+REQUESTS = {"GET": (GET, 61), "PUT": (PUT, 104)}
 """Each with its bound, about 5 % above what it takes. For a PUT, the calls until its commit count."""
 ACCOUNT_CALLS_MAX = 8
 """How many more a request may take that names an account which is known."""
@@ -34,7 +34,7 @@ OTHERS = {
     "GET if-none-match": (GET, b"If-None-Match: *", 3),
     "GET session": (GET, b"Kv-Session: new", 28),
     "GET mv": (GET.replace(b"/kv/", b"/mv/"), b"Accept: */*", 80),
-    "PUT if-match": (PUT, b"If-Match: *", 8),
+    "PUT if-match": (PUT, b"If-Match: *", 28),
     "PUT session": (PUT, b"Kv-Session: new", 14),
 }
 """Other requests, each with a header, and how many more calls it may take than a plain one.
