@@ -29,45 +29,53 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with, in turns")
     options = parser.parse_args(arguments)
     runs = []
-    with LocalCluster(1) as filled:
-        fill_directory(filled.nodes[0], options.entries)
+    with LocalCluster(2) as cluster:
+        source, joiner = cluster.nodes
+        fill_directory(source, options.entries)
+        filled = source.data_dir.rename(cluster.directory / "filled")
+
+        def run(checkout: Path | None) -> Figures:
+            shutil.copytree(filled, source.data_dir)
+            commands = [node.command for node in cluster.nodes]
+            for node in cluster.nodes:
+                use_checkout(node, checkout)
+            figures = asyncio.run(measure(source, joiner, options.entries))
+            for node, command in zip(cluster.nodes, commands, strict=True):
+                node.kill()
+                node.command = command
+                shutil.rmtree(node.data_dir)
+            return figures
+
         for _ in range(options.runs):
-            figures = asyncio.run(measure(filled.nodes[0].data_dir, options.entries, None))
+            figures = run(None)
             if options.before is not None:
-                before = asyncio.run(measure(filled.nodes[0].data_dir, options.entries, options.before))
-                figures["complete_s_before"] = before["complete_s"]
-                figures["complete_to_before"] = figures["complete_s"] / before["complete_s"]
+                figures["complete_s_before"] = run(options.before)["complete_s"]
+                figures["complete_to_before"] = figures["complete_s"] / figures["complete_s_before"]
             runs.append(figures)
     write_result("join", {"entries": options.entries, "value_bytes": 100}, runs, TARGETS)
 
 
-async def measure(filled: Path, entries: int, checkout: Path | None) -> Figures:
-    """``filled``: the directory of which the source gets a copy."""
-    with LocalCluster(2) as cluster:
-        source, joiner = cluster.nodes
-        shutil.copytree(filled, source.data_dir, dirs_exist_ok=True)
-        for node in cluster.nodes:
-            use_checkout(node, checkout)
-        source.start()
-        source.wait_ready()
-        quiet_ms = await _gets_during(source, entries, asyncio.sleep(2.0))
-        started_s = time.monotonic()
-        joiner.start()
-        busy_ms = await _gets_during(source, entries, wait_equal(source, joiner))
-        complete_s = time.monotonic() - started_s
-        await asyncio.to_thread(joiner.wait_ready)
-        await verify_sample(source, joiner, entries)
-        return {
-            "complete_s": complete_s,
-            "joiner_cpu_s": joiner.cpu_seconds,
-            "source_cpu_s": source.cpu_seconds,
-            "source_get_p50_ms": percentile(busy_ms, 0.50),
-            "source_get_p99_ms": percentile(busy_ms, 0.99),
-            "source_get_max_ms": max(busy_ms),
-            "source_get_p99_before_ms": percentile(quiet_ms, 0.99),
-            "joiner_peak_mib": joiner.resident_bytes_peak / 2**20,
-            "source_peak_mib": source.resident_bytes_peak / 2**20,
-        }
+async def measure(source: NodeProcess, joiner: NodeProcess, entries: int) -> Figures:
+    source.start()
+    source.wait_ready()
+    quiet_ms = await _gets_during(source, entries, asyncio.sleep(2.0))
+    started_s = time.monotonic()
+    joiner.start()
+    busy_ms = await _gets_during(source, entries, wait_equal(source, joiner))
+    complete_s = time.monotonic() - started_s
+    await asyncio.to_thread(joiner.wait_ready)
+    await verify_sample(source, joiner, entries)
+    return {
+        "complete_s": complete_s,
+        "joiner_cpu_s": joiner.cpu_seconds,
+        "source_cpu_s": source.cpu_seconds,
+        "source_get_p50_ms": percentile(busy_ms, 0.50),
+        "source_get_p99_ms": percentile(busy_ms, 0.99),
+        "source_get_max_ms": max(busy_ms),
+        "source_get_p99_before_ms": percentile(quiet_ms, 0.99),
+        "joiner_peak_mib": joiner.resident_bytes_peak / 2**20,
+        "source_peak_mib": source.resident_bytes_peak / 2**20,
+    }
 
 
 async def wait_equal(one: NodeProcess, two: NodeProcess) -> None:
