@@ -89,7 +89,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "self._may_take_clock = self._may_give_clock = False",
         "self._may_give_clock = False",
         "NodeClockIsHonest",
-        first_seed=24,
+        first_seed=131,
     ),
     Mutant(
         "rows-lost-at-a-restart",
@@ -288,7 +288,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        return self._record is not SearchRecord.PARTED\n",
         "        return True\n",
         "ClustersStayApart",
-        first_seed=4,
+        first_seed=284,
     ),
     # -- the log of own writes
     Mutant(
@@ -340,6 +340,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        if not seen.clock.includes(frontier.seen):\n",
         "        if False:\n",
         "WatchersSeeAll",
+        first_seed=224,
     ),
     Mutant(
         "watch-token-is-ahead-of-what-was-shown",
@@ -347,6 +348,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            each = [token_at(begun, change.key) for change in self.changes]\n",
         "            each = [end for change in self.changes]\n",
         "WatchersSeeAll",
+        first_seed=63,
     ),
     Mutant(
         "watch-not-told-what-others-had-deleted",
@@ -423,6 +425,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            may_be_dead = origin.is_behind or is_late\n",
         "            may_be_dead = is_late\n",
         "NoResurrection",
+        first_seed=303,
     ),
     Mutant(
         "exchange-outlives-a-frontier",
