@@ -131,7 +131,8 @@ class Replica:
             except (CorruptRowError, EncodingError) as error:
                 outcomes.append(error)
         self._staging.answer(ticket, Outcomes(tuple(outcomes)))
-        self._react_to_news(now)
+        if self._staging.has_answers or self._outbox.messages or self._roster.has_work():
+            self._react(now)
         return ticket
 
     def check(self, now: Now) -> Ticket:
@@ -526,7 +527,7 @@ class Replica:
         return Ticket(self._next_ticket - 1)
 
     def _react_to_news(self, now: Now, *concerned: Machine) -> None:
-        """``_react`` for the most frequent inputs: those of a write that is taken, committed or spread.
+        """``_react`` for the most frequent inputs: those of a write that is committed or spread.
 
         Usually they concern the spreading and the ``concerned`` machines alone.
         """

@@ -135,6 +135,7 @@ def test_a_write_leaves_the_deadlines_of_idle_machines_alone() -> None:
     known = hand.replica._machines.roster._deadlines_ms
     count = len(known)
     hand.put(kv("b"), b"2")
+    assert len(known) == count
     hand.commit()
     assert len(known) == count - 1, "its news is to be spread"
     hand.replica.check_invariants()
