@@ -50,7 +50,7 @@ def test_every_file_that_the_readme_names_is_there() -> None:
 
 
 def test_the_readme_stays_short() -> None:
-    assert len(PAGE.splitlines()) <= 92
+    assert len(PAGE.splitlines()) <= 90
 
 
 def test_the_python_lines_write_and_read(capsys: pytest.CaptureFixture[str]) -> None:
