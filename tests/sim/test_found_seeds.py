@@ -16,3 +16,9 @@ def test_nodes_that_join_a_cluster_together_do_not_take_each_other_for_complete(
 @pytest.mark.parametrize("seed", [53, 57])
 def test_the_checkers_allow_a_directory_that_was_put_back_and_a_value_that_came_expired(seed: int) -> None:
     assert run_seed(seed).violation is None
+
+
+@pytest.mark.long
+def test_a_new_node_and_its_seeds_do_not_exchange_their_identities_and_stay_apart() -> None:
+    """One seed took the new node's identity, while the new node took that of the other seed."""
+    assert run_seed(610).violation is None

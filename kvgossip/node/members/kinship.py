@@ -14,7 +14,8 @@ and is settled, and of two such the elder one. A *stranger* gets nothing but a H
 node is, in case that it knows more.
 
 A node first looks who is at its seeds, and then asks one of them. So it never belongs to two clusters, not
-even for a moment. While it takes over an identity, it talks to no new node.
+even for a moment. While it takes over an identity, it talks to no new node. That cluster may take another
+identity before the node has become a member. Then the node follows its *guide*, which told it the first one.
 
 Release 0.2.0 always keeps the elder identity. A directory of release 0.1.0 has none, so its first start makes
 one.
@@ -68,6 +69,8 @@ class Kinship:
         self._next: ClusterIdentity | None = None
         """An identity that is taken over as soon as no commit is in flight."""
         self._next_has_data = False
+        self._guide: ReplicaId | None = None
+        """The node that told the identity of the cluster with data which this one has joined."""
         self.has_joined_data = False
         """True if this node has given way to a cluster that holds data, since it started."""
         self._told_by: set[Address] = set()
@@ -135,7 +138,8 @@ class Kinship:
         A Hello that means an earlier start at this address claims nothing about this one.
         """
         theirs, mine = ClusterIdentity(hello.cluster, hello.digest_seed), self._next or self.identity
-        if theirs.id != mine.id:
+        follows = theirs.id != mine.id and hello.me.replica == self._guide and not self._table.peers
+        if theirs.id != mine.id and not follows:
             is_claimed = hello.is_kin and hello.your_start in (NO_START, my_start)
             if not (self._counts(sender, hello) or (is_claimed and self._agrees(hello))):
                 self.strangers.note(sender, theirs.id, now_ms)
@@ -143,9 +147,11 @@ class Kinship:
             if hello.has_data and not self._is_member(hello.me.replica):
                 self._note_joined(sender, theirs)
         self.strangers.forget(sender)
-        if self._gives_way(mine, theirs, hello):
+        if follows or self._gives_way(mine, theirs, hello):
             self._next = theirs
             self._next_has_data |= hello.has_data
+            if hello.has_data:
+                self._guide = hello.me.replica
         self.search.note_met(sender)
         if self._next is not None or self._told_by:
             self._told_by.add(sender)
