@@ -154,6 +154,8 @@ class Replica:
         With a ``goal`` it does once that is reached, or after ``wait_ms``.
         """
         ticket = self._take_ticket()
+        if goal is not None:
+            self._spreading.end_pause(now.monotonic_ms)
         self._machines.copies.begin(ticket, dot, goal, wait_ms, now.monotonic_ms)
         self._react(now)
         return ticket

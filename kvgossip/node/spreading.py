@@ -135,6 +135,10 @@ class Spreading:
         self._rumors.hurry(now_ms)
         self._log.hurry(now_ms)
 
+    def end_pause(self, now_ms: int) -> None:
+        """A client waits until peers have its write."""
+        self._log.end_pause(now_ms)
+
     # -- peers
 
     def handle_members(self, now_ms: int) -> None:

@@ -29,6 +29,7 @@ from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.protocol.missed import LOG_BYTES_MAX, MISSED_SEQUENCES, Missed, bytes_of
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.pace import Pace
 from kvgossip.protocol.rumor import OVERTAKEN_BYTES, PUSHES_MAX, TIMEOUTS_MAX, encode_overtaken
 from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
 
@@ -101,6 +102,7 @@ class WriteLog:
         self._members = NOT_ALL
         self._settled = self._end
         """Up to this position all live peers have answered."""
+        self._pace = Pace(tuning)
         self._due_ms: int | None = None
         self._tell_ms: int | None = None
         self.skipping: list[Address] = []
@@ -168,7 +170,8 @@ class WriteLog:
         self._end += len(entries)
         self._bytes_count += bytes_of(entries)
         self.added_count += len(entries)
-        self._want_send(now_ms + self._tuning.rumor_coalesce_ms)
+        self._pace.note_writes(len(entries), now_ms)
+        self._want_round(now_ms)
         if len(self._entries) > self._tuning.rumors_hot_max or self._bytes_count > LOG_BYTES_MAX:
             self._make_room(now_ms)
 
@@ -185,6 +188,12 @@ class WriteLog:
     def hurry(self, now_ms: int) -> None:
         """Send everything at once, because this node is about to leave."""
         self._want_send(now_ms)
+
+    def end_pause(self, now_ms: int) -> None:
+        """A client waits until peers have its write."""
+        self._pace.hurry(now_ms)
+        if self._due_ms is not None:
+            self._want_round(now_ms)
 
     def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
         """Ignored if it is late, doubled or of another length than the push."""
@@ -208,7 +217,7 @@ class WriteLog:
         if self._due_ms is None or self._end - reader.sent >= self._tuning.batch_rows_max:
             self._send(reader, now_ms)
         elif reader.sent < self._end:
-            self._want_send(now_ms + self._tuning.rumor_coalesce_ms)
+            self._want_round(now_ms)
 
     def handle_heard(self, sender: Address, now_ms: int) -> bool:
         """Any frame came from ``sender``: it is reachable. True if it had been left out."""
@@ -238,11 +247,13 @@ class WriteLog:
             reader.missed.handle_timer(now_ms)
         if self._due_ms is not None and self._due_ms <= now_ms:
             self._due_ms = None
+            self._pace.note_round([reader.round_trip_ms for reader in self._readers.values()], now_ms)
             for reader in self._readers.values():
                 self._send(reader, now_ms)
         if self._tell_ms is not None and self._tell_ms <= now_ms:
             self._tell_ms = None
-            self._tell()
+            if self._due_ms is None or self._due_ms != self._pace.pause_ends_ms:  # else that round says it
+                self._tell()
 
     def next_deadline_ms(self) -> int | None:
         deadlines = [due_ms for due_ms in (self._due_ms, self._tell_ms) if due_ms is not None]
@@ -271,6 +282,9 @@ class WriteLog:
     def _want_send(self, at_ms: int) -> None:
         if self._due_ms is None or at_ms < self._due_ms:
             self._due_ms = at_ms
+
+    def _want_round(self, now_ms: int) -> None:
+        self._want_send(max(now_ms + self._tuning.rumor_coalesce_ms, self._pace.pause_ends_ms))
 
     def _send(self, reader: _Reader, now_ms: int) -> None:
         """Send a peer as much as it may have unanswered."""
