@@ -138,6 +138,11 @@ def check_untroubled(nodes: Iterable[NodeProcess]) -> None:
         counters = status(node)["counters"]
         refused = {name: counters[name] for name in CLEAN if counters.get(name)}
         assert not refused, f"{node.name}: {refused}"
-        log = node.log.read_text()
-        found = [line for line in log.splitlines() if any(f'"{event}"' in line for event in COMPLAINTS)]
+        found = complaints(node)
         assert not found, f"{node.name} complained: {found[:3]}"
+
+
+def complaints(node: NodeProcess) -> list[str]:
+    """The lines of its log that have one of the ``COMPLAINTS``."""
+    lines = node.log.read_text().splitlines()
+    return [line for line in lines if any(f'"{event}"' in line for event in COMPLAINTS)]

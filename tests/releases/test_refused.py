@@ -7,10 +7,12 @@ import pytest
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.runtime.links.refusal import RELEASE_IS_OUTDATED
 from tests.faults.calls import call, status
-from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, wait_until
+from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, complaints, wait_until
 from tests.releases.release import FIRST, LAST, PRESENT
 
 pytestmark = pytest.mark.long
+
+FRONTIER_IS_UNKNOWN = "message type 68 is unknown"
 
 
 def told(node: NodeProcess) -> list[str]:
@@ -45,7 +47,10 @@ def test_a_node_of_0_1_0_and_a_present_one_refuse_each_other_and_serve_on(
 def test_a_member_of_0_1_0_beside_one_of_0_2_0_does_no_harm_to_a_present_one(
     shared: Path, tmp_path: Path
 ) -> None:
-    """Somebody upgrades to this release before the last node runs 0.2.0."""
+    """Somebody upgrades to this release before the last node runs 0.2.0.
+
+    The node of 0.2.0 learns a frontier then. It tells that to the one of 0.1.0, if that opens an exchange.
+    """
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("early", tmp_path, tmp_path / "secret") as cluster:
         old = cluster.add("old", FIRST.build(shared))
@@ -59,9 +64,14 @@ def test_a_member_of_0_1_0_beside_one_of_0_2_0_does_no_harm_to_a_present_one(
         wait_until(lambda: told(new), "the log of the new node names the remedy")
         assert call(new, "DELETE", "/v1/kv/deleted").status == 204
 
-        for node in (old, between):
-            node.stop()
-            cluster.start(node, PRESENT)
+        old.stop()
+        for line in complaints(old):
+            assert FRONTIER_IS_UNKNOWN in line
+            assert between.peer in line
+        old.log.write_text("")
+        cluster.start(old, PRESENT)
+        between.stop()
+        cluster.start(between, PRESENT)
         cluster.wait_converged()
         for node in cluster.nodes:
             assert call(node, "GET", "/v1/kv/kept").body == b"1"
