@@ -245,3 +245,49 @@ def test_no_note_names_a_position_that_a_live_peer_has_not_answered_for(seed: in
         assert deadline_ms is None or deadline_ms > now_ms
     assert named_count > 0
     assert lost_count > 0
+
+
+def busy_hand(round_trips_ms: tuple[int, ...], names: str = "abcdefgh") -> Hand:
+    """A log that has sent a round at 52 ms, to peers whose answers took this long before."""
+    hand = Hand(A, B, C, batch_rows_max=16)
+    for push, round_trip_ms in zip(hand.send(names), round_trips_ms, strict=True):
+        hand.answer([push], 2 + round_trip_ms)
+    hand.answer(hand.send("x", 50), 53)
+    return hand
+
+
+@pytest.mark.parametrize(("round_trip_ms", "next_ms"), [(20, 52 + 40), (45, 52 + 80)])
+def test_a_busy_log_pauses_for_two_round_trips_and_less_than_peers_hold_news_back(
+    round_trip_ms: int, next_ms: int
+) -> None:
+    hand = busy_hand((round_trip_ms,) * 3)
+    assert hand.send("y", 54) + hand.send("z", 60) == []
+    assert hand.timer(next_ms - 1) == [], "nor does an empty push go before that round"
+    sent = hand.timer(next_ms)
+    assert shown(sent) == ["a:yz", "b:yz", "c:yz"]
+    assert {push.note and push.note.had_to for _, push in sent} == {FIRST + 9}
+
+
+@pytest.mark.parametrize(
+    ("round_trips_ms", "names"),
+    [((19, 19, 19), "abcdefgh"), ((1, 1, 45), "abcdefgh"), ((45, 45, 45), "abcde")],
+    ids=["quick peers", "one slow peer", "few writes"],
+)
+def test_no_other_log_pauses(round_trips_ms: tuple[int, ...], names: str) -> None:
+    assert shown(busy_hand(round_trips_ms, names).send("y", 54)) == ["a:y", "b:y", "c:y"]
+
+
+def test_a_full_batch_ends_the_pause() -> None:
+    hand = busy_hand((45, 45, 45))
+    assert hand.send("y" * 15, 54) == []
+    assert [len(push.entries) for _, push in hand.send("z", 60)] == [16] * 3
+
+
+def test_a_client_that_waits_for_copies_ends_the_pause_and_the_next_one() -> None:
+    hand = busy_hand((45, 45, 45))
+    assert hand.send("y", 54) == []
+    hand.log.end_pause(60)
+    sent = hand.timer(62)
+    assert shown(sent) == ["a:y", "b:y", "c:y"]
+    hand.answer(sent, 63)
+    assert shown(hand.send("z", 64)) == ["a:z", "b:z", "c:z"]
