@@ -61,6 +61,7 @@ HELD_S = 0.05
 _READ_TURNS = 8
 """Turns of the loop in which these frames are read before the timer is handled."""
 _TIMER_S_MIN = 0.001
+_TIMER_FAR_MS = 200
 
 P = ParamSpec("P")
 Reply = Callable[[Result | KvGossipError], None]
@@ -438,13 +439,20 @@ class Engine:
         self._log.write(event)
 
     def _set_timer(self) -> None:
-        """Wake up at the replica's next deadline. An earlier timer does no harm and may stay."""
+        """Wake up at the replica's next deadline.
+
+        An earlier timer does no harm, so it stays if it rings soon. One that is far off would wake an idle
+        node in vain, which costs more than to set it anew.
+        """
         due_ms = self._replica.next_deadline_ms()
-        if due_ms is None or (self._timer is not None and self._timer_due_ms <= due_ms):
+        if due_ms is None:
             return
-        if self._timer is not None:
-            self._timer.cancel()
         now_s = time.monotonic()
+        if self._timer is not None:
+            is_near = self._timer_due_ms < now_s * 1_000 + _TIMER_FAR_MS
+            if due_ms == self._timer_due_ms or (due_ms > self._timer_due_ms and is_near):
+                return
+            self._timer.cancel()
         delay_s = max(due_ms / 1_000 - now_s, _TIMER_S_MIN)
         self._timer = self._loop.call_later(delay_s, self._handle_timer)
         self._timer_planned_s = now_s + delay_s

@@ -11,7 +11,8 @@ nothing is written costs nothing.
 
 Many frames want no answer. While the peer's kernel has acknowledged all that was written, the clock may run
 ``ACKNOWLEDGED_S`` longer. Usually a frame comes meanwhile, so idle nodes send hardly any pings. A peer that
-is frozen, or that has a proxy which acknowledges for it, is given up that much later.
+is frozen, or that has a proxy which acknowledges for it, is given up that much later. A *reply*, such as the
+answer to a probe, needs that acknowledgement alone: the peer has just shown that it is alive.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 
 from aiohttp import ClientError, WebSocketError, WSMessage, WSMsgType
 
@@ -36,6 +38,9 @@ SILENCE_S = 3.0
 """A link on which nothing came back for this long is aborted."""
 ACKNOWLEDGED_S = 4.0
 """Both take this much longer while the kernel of the peer has acknowledged all that was written."""
+REPLY_S = 0.05
+REPLY_BYTES_MAX = 64
+"""A frame up to this size is a reply if it is written within ``REPLY_S`` after one came."""
 IDLE_S = 300.0
 """A link that carried no frame for this long is closed; the next frame opens another."""
 
@@ -91,7 +96,10 @@ class Link:
         self._counters = counters
         self._loop = asyncio.get_running_loop()
         self._used_s = now_s
+        self._heard_s = -inf
         self._silent_since_s: float | None = None
+        self._has_only_replied = False
+        """True if all that was written since the peer was last heard are replies."""
         self._progress = tcp.read_progress(sock.tcp_socket)
         self._is_acknowledged: bool | None = None
         """Whether the peer's kernel has all that was written; None before anybody looked."""
@@ -137,14 +145,17 @@ class Link:
         if self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(None)
 
-    def note_written(self) -> None:
+    def note_written(self, *, is_reply: bool = False) -> None:
         """A frame has gone, or has vanished by injected fault: from now on a sign of life is expected."""
         if self._silent_since_s is None:
             self._silent_since_s = self._loop.time()
             self._progress = self._is_acknowledged = None
+            self._has_only_replied = is_reply
+        elif not is_reply:
+            self._has_only_replied = False
 
     def check_alive(self, now_s: float) -> bool:
-        """Ping or abort a silent link. False if it was aborted. Call it a few times a second."""
+        """Ping or abort a silent link. False if it was aborted. Call it at least once a second."""
         if self._silent_since_s is None:
             return True
         if now_s - self._silent_since_s < PING_AFTER_S / 2:
@@ -153,6 +164,9 @@ class Link:
         if self._has_progressed() or (was_acknowledged and not self._is_acknowledged):
             self._silent_since_s = now_s
             self._is_pinged = False
+        if self._is_acknowledged and self._has_only_replied:
+            self._silent_since_s = None
+            return True
         silence_s = now_s - self._silent_since_s - (ACKNOWLEDGED_S if self._is_acknowledged else 0.0)
         if silence_s >= SILENCE_S:
             self._counters.links_silent += 1
@@ -225,7 +239,7 @@ class Link:
         if message.type is WSMsgType.BINARY:
             self._counters.frames_received += 1
             self._counters.frame_bytes_received += len(message.data)
-            self._used_s = self._loop.time()
+            self._used_s = self._heard_s = self._loop.time()
             self._receive(self, message.data)
         elif message.type is WSMsgType.PING:
             self._is_pong_due = True
@@ -264,11 +278,12 @@ class Link:
             frame = self._queue.pop()
             if frame is None:
                 return False
-            self.note_written()
+            now_s = self._loop.time()
+            self.note_written(is_reply=len(frame) <= REPLY_BYTES_MAX and now_s - self._heard_s < REPLY_S)
             if not self._vanishes():
                 self._counters.frames_sent += 1
                 self._counters.frame_bytes_sent += len(frame)
-                self._used_s = self._loop.time()
+                self._used_s = now_s
                 await self._sock.send_bytes(frame)
         return True
 

@@ -74,6 +74,8 @@ class Openings:
         self._dialler = PeerDialler(names, tls, shuns_internet=shuns_internet)
         self._claims: dict[Address, asyncio.Event] = {}
         """Our tries to dial a peer, by every name known for it. The event is set when the try has ended."""
+        self._connecting: dict[Address, tuple[float, asyncio.Timeout]] = {}
+        """Our first tries that have no connection yet: when each began, and what cuts it short."""
         self._proven: set[Address] = set()
         """Peers that have proven the secret and wait for our own try to end."""
 
@@ -98,6 +100,16 @@ class Openings:
         finally:
             self._claims = {other: held for other, held in self._claims.items() if held is not claim}
             claim.set()
+
+    def connect_anew(self, name: Address, *, begun_before_s: float) -> None:
+        """Begin a try anew, once, if it still waits for a connection.
+
+        The kernel repeats a request that was lost only after a second.
+        """
+        found = self._connecting.get(name)
+        if found is not None and found[0] < begun_before_s:
+            del self._connecting[name]
+            found[1].reschedule(self._loop.time())
 
     async def accept(self, sock: PeerSocket) -> Link:
         """Answer the handshake of a connection that came in. Raises as ``dial`` does."""
@@ -131,9 +143,22 @@ class Openings:
                 await self._claim(handshake.peer, name, claim)
 
         await self._hang_while_cut(name)
-        sock = await self._dialler.connect(name)
+        sock = await self._connect(name)
         handshake = self._new_handshake(sock, is_dialler=True)
         return self._take(sock, await converse(sock, handshake, check), handshake.address)
+
+    async def _connect(self, name: Address) -> PeerSocket:
+        limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                self._connecting[name] = (self._loop.time(), limit)
+                return await self._dialler.connect(name)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+        finally:
+            self._connecting.pop(name, None)
+        return await self._dialler.connect(name)
 
     async def _claim(self, theirs: Introduction, name: Address, claim: asyncio.Event) -> None:
         """We have learned which peer we are dialling. Turn back if a link to that process is open."""

@@ -32,6 +32,11 @@ class SecretVote:
         self._waiting: dict[str, Event] = {}
         self._ends_s = 0.0
 
+    @property
+    def is_on(self) -> bool:
+        """True while ``take_events`` may have something to say, or to take back."""
+        return bool(self._waiting) or self.outvoted_because is not None
+
     def note_refused(self, dialled: Address, error: HandshakeError) -> None:
         """The handshake with the peer at ``dialled`` has failed."""
         self.forget(dialled)

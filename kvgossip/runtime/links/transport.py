@@ -2,9 +2,9 @@
 
 Two nodes share one link. A send opens it, and it is kept while it is used. It is found by every address that
 was dialled for it. ``openings.py`` makes sure that exactly one opens. A peer that does not answer is tried
-again and again while it is wanted, at most once a second. Frames wait two seconds for a link. After that,
-frames for the peer are dropped and reported until it is reached. So are frames that find no room in a queue.
-Anti-entropy makes up for both.
+again and again while it is wanted, once a second, and at once when another such peer is back. Frames wait two
+seconds for a link. After that, frames for the peer are dropped and reported until it is reached. So are
+frames that find no room in a queue. Anti-entropy makes up for both.
 
 Everything here runs on one event loop. ``Handlers`` are called from it, never from inside ``send``.
 """
@@ -37,7 +37,16 @@ from kvgossip.runtime.links.handshake import (
 from kvgossip.runtime.links.link import Link, LinkCounters
 from kvgossip.runtime.links.name_question import NameQuestion
 from kvgossip.runtime.links.openings import Openings
-from kvgossip.runtime.links.peer import REFUSED_RETRY_S, RETRY_S, WANTED_S, DialBudget, Peer
+from kvgossip.runtime.links.peer import (
+    CONNECT_ROUND_TRIPS,
+    CONNECT_S,
+    REFUSED_RETRY_S,
+    RETRY_S,
+    STARVED_S,
+    WANTED_S,
+    DialBudget,
+    Peer,
+)
 from kvgossip.runtime.links.refusal import MAY_BE_ON_LOOPBACK, leads_here, place_of, same_address
 from kvgossip.runtime.links.secret_vote import SecretVote
 from kvgossip.runtime.links.send_queue import ByteBudget, SendQueue
@@ -53,8 +62,10 @@ FLUSH_TIMEOUT_S = 1.0
 MOVE_PAUSE_S = 0.5
 """How long links stay open after this node has announced another address."""
 _TICK_S = 0.1
-CALM_TICK_S = 0.5
+CALM_TICK_S = 1.0
 """The tick while all links are answered or acknowledged, and no peer lacks one: an idle node seldom wakes."""
+IDLE_LOOKS = 30
+"""Links that wait for nothing are looked at in one of this many ticks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +144,9 @@ class Transport:
         self.name_question = NameQuestion(secret.plain_keys, names, tls, shuns_internet=shuns_internet)
         self._listener = PeerListener(self._accept, self.name_question, tls, inviting)
         self._tick_due_s = self._loop.time()
+        self._tick_count = 0
+        self._hurried_s = -RETRY_S
+        """When all unreachable peers were last tried at once."""
         self._tick_handle: asyncio.TimerHandle | None = None
         self._link_counters = LinkCounters()
         self._frames_dropped = 0
@@ -284,7 +298,11 @@ class Transport:
         now_s = self._loop.time()
         stall_s = now_s - self._tick_due_s
         self._lateness.note(stall_s)
-        for peer in sorted(self._peers.values(), key=lambda peer: peer.next_try_s):
+        self._tick_count += 1
+        peers = list(self._peers.values())
+        if self._tick_count % IDLE_LOOKS:
+            peers = [peer for peer in peers if peer.link is None or peer.link.is_unanswered]
+        for peer in sorted(peers, key=lambda peer: peer.next_try_s):
             if peer.link is not None:
                 peer.link.excuse(max(stall_s, 0))
                 if peer.link.check_alive(now_s) and peer.link.is_idle(now_s):
@@ -298,9 +316,10 @@ class Transport:
             elif not peer.is_dialling:
                 del self._peers[peer.address]
                 self._secret_vote.forget(peer.address)
-        for event in self._secret_vote.take_events(now_s, len(self.linked())):
-            self._handlers.handle_event(event)
-        is_calm = all(p.link is not None and not p.link.is_in_doubt for p in self._peers.values())
+        if self._secret_vote.is_on:
+            for event in self._secret_vote.take_events(now_s, len(self.linked())):
+                self._handlers.handle_event(event)
+        is_calm = all(peer.link is not None and not peer.link.is_in_doubt for peer in peers)
         self._plan_tick(now_s + (CALM_TICK_S if is_calm else _TICK_S))
 
     def _plan_tick(self, due_s: float) -> None:
@@ -329,6 +348,23 @@ class Transport:
             self._dials += 1
             peer.is_dialling = True
             self._spawn(self._dial(peer))
+
+    def _try_unreachable(self, round_trip_s: float) -> None:
+        """A peer is back, so a cut may have healed: try the others now, unless this node is starved."""
+        now_s = self._loop.time()
+        if now_s < self._hurried_s + RETRY_S or self._lateness.seconds > STARVED_S:
+            return
+        self._hurried_s = now_s
+        hanging_s = now_s - CONNECT_S - CONNECT_ROUND_TRIPS * round_trip_s
+        for peer in self._peers.values():
+            is_unreachable = self._answers.of(peer.address).state is SeedState.UNREACHABLE
+            if peer.link is not None or not is_unreachable or not peer.is_wanted(now_s):
+                continue
+            if not peer.is_dialling:
+                peer.next_try_s = now_s
+                self._dial_if_due(peer, now_s)
+            elif self._budget.take(now_s):
+                self._openings.connect_anew(peer.address, begun_before_s=hanging_s)
 
     async def _dial(self, peer: Peer) -> None:
         """Try once to open a link, and run it."""
@@ -466,6 +502,8 @@ class Transport:
             for name in () if is_same else self._names(peer)[1:]:
                 del self._aliases[name]  # it leads to the other process
         self._note_encryption(peer.link)
+        if peer.has_failed:
+            self._loop.call_soon(self._try_unreachable, peer.link.round_trip_s or 0.0)
         peer.has_failed = False
         peer.reason = ""
         peer.waiting_since_s = None

@@ -176,3 +176,37 @@ def test_a_frame_of_the_greatest_size_passes_and_a_larger_one_ends_the_link() ->
         assert len(two.frames) == 2
 
     run_with_two(main)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports acknowledgements")
+@pytest.mark.usefixtures("quick_silence")
+@pytest.mark.parametrize("is_reply", [True, False])
+def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:
+    monkeypatch.setattr(link_module, "ACKNOWLEDGED_S", 0.0)
+    monkeypatch.setattr(link_module, "REPLY_S", 30.0)
+    monkeypatch.setattr(link_module, "SILENCE_S", 30.0)
+    monkeypatch.setattr(link_module, "PING_AFTER_S", 1.0)
+    monkeypatch.setattr(transport_module, "CALM_TICK_S", 0.1)
+    pings: list[DialledSocket] = []
+    ping = DialledSocket.ping
+
+    async def counted(sock: DialledSocket) -> None:
+        pings.append(sock)
+        await ping(sock)
+
+    monkeypatch.setattr(DialledSocket, "ping", counted)
+
+    async def main(one: Peer, two: Peer) -> None:
+        one.send(two)
+        await until(lambda: len(two.frames) == 1)
+        two.send(one, b"are you there?")
+        await until(lambda: len(one.frames) == 1)
+        pings.clear()
+        one.send(two, bytes(link_module.REPLY_BYTES_MAX + (not is_reply)))
+        await until(lambda: len(two.frames) == 2)
+        link = one.transport._link_to(two.address)
+        assert link is not None
+        await until(lambda: not link.is_unanswered)
+        assert bool(pings) != is_reply
+
+    run_with_two(main)

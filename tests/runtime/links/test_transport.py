@@ -13,7 +13,7 @@ from kvgossip.runtime.links import peer as peer_module
 from kvgossip.runtime.links import transport as transport_module
 from kvgossip.runtime.links.refusal import place_of
 from kvgossip.runtime.links.send_queue import BULK_BYTES_MAX
-from kvgossip.runtime.links.websocket import PeerDialler
+from kvgossip.runtime.links.websocket import PeerDialler, PeerSocket
 from kvgossip.runtime.loop import run
 from tests.runtime.peers import Peer, run_with_two, until
 
@@ -269,5 +269,38 @@ def test_a_subnet_is_never_dialled() -> None:
         with pytest.raises(EndpointError, match="is a subnet"):
             await dialler.connect(Address("127.0.0.0/8:7701"))
         await dialler.close()
+
+    run(main())
+
+
+@pytest.mark.parametrize("hangs", [False, True], ids=["its port is closed", "its packets are dropped"])
+def test_when_one_peer_is_back_the_others_are_tried_at_once(
+    monkeypatch: pytest.MonkeyPatch, hangs: bool
+) -> None:
+    monkeypatch.setattr(transport_module, "RETRY_S", 60.0)
+    monkeypatch.setattr(transport_module, "STARVED_S", 60.0)
+    monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.3)
+    monkeypatch.setattr(peer_module, "FRAMES_WAIT_LATE", 0)
+    monkeypatch.setattr(transport_module, "CONNECT_ROUND_TRIPS", 0)
+
+    async def main() -> None:
+        async with Peer() as one, Peer() as two, Peer() as three:
+            dialler = one.transport._openings._dialler
+            connect, is_cut = dialler.connect, True
+
+            async def through_cut(address: Address) -> PeerSocket:
+                if is_cut and hangs and address == three.address:
+                    await asyncio.Event().wait()
+                if is_cut:
+                    raise ConnectionRefusedError
+                return await connect(address)
+
+            monkeypatch.setattr(dialler, "connect", through_cut)
+            one.send(two)
+            one.send(three)
+            await until(lambda: bool(one.failed[two.address] and one.failed[three.address]))
+            is_cut = False
+            two.send(one)
+            await until(lambda: set(one.transport.linked()) == {two.address, three.address})
 
     run(main())
