@@ -47,9 +47,13 @@ def main(arguments: list[str]) -> None:
 
 def measure(count: int, settle_s: float, seconds: float) -> Figures:
     with LocalCluster(count) as cluster, network(cluster.nodes) as net:
+        began_s = time.monotonic()
         start(cluster.nodes)
+        at_rest_s = time.monotonic() - began_s
         time.sleep(settle_s)
-        return rest(cluster.nodes, net, seconds)
+        figures = rest(cluster.nodes, net, seconds)
+        suspicions = sum(node.log.read_text().count('"member-suspect"') for node in cluster.nodes)
+        return figures | {"at_rest_s": at_rest_s, "suspicions": suspicions}
 
 
 def compare(count: int, settle_s: float, seconds: float, turns: int, before: Path) -> list[Figures]:

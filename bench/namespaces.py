@@ -120,13 +120,16 @@ def network(nodes: list[NodeProcess]) -> Iterator[Network]:
     made = Network(nodes)
     with ExitStack() as cleanup:
         made.set_up(cleanup)
-        for node in nodes:
-            cleanup.callback(_end, node)
+        cleanup.callback(_end, nodes)
         yield made
 
 
-def _end(node: NodeProcess) -> None:
-    if node.started is not None:
+def _end(nodes: list[NodeProcess]) -> None:
+    """Kill all before waiting for one: those that are left would be busy missing the others."""
+    started = [node for node in nodes if node.started is not None]
+    for node in started:
+        node.process.kill()
+    for node in started:
         node.kill()
 
 

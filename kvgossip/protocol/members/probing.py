@@ -16,6 +16,10 @@ it themselves.
 Proof of life is any frame from the target itself, or a helper's ack. A helper that hears nothing answers with
 a nack. So the asking node knows whether the target is silent or it is deaf itself (Lifeguard 2017, IV.A). A
 failed probe blames nobody if the member's history is long enough and says that it is not late yet.
+
+In a large cluster a newcomer has to open dozens of links at once, and answers late. A suspicion of it would
+be news for all, and cost more links. So there a member that this node has never heard is probed several
+times before it is blamed. Whoever has heard it, or a suspicion of it, still blames it at once.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,6 +35,9 @@ from kvgossip.wire.messages import Ack, MemberNews, Nack, Ping, PingReq
 
 RELAYED_MAX = 64
 """Pings that this node does for others at a time."""
+LARGE_CLUSTER = 33
+FIRST_PROBES = 5
+"""Among more than ``LARGE_CLUSTER`` members, this many probes must fail of one that was never heard."""
 SEQUENCE_MASK = (1 << 32) - 1
 REPLICA_MASK = (1 << 64) - 1
 
@@ -283,6 +290,12 @@ class Probing:
         target = self._table.peers.get(probe.target)
         if target is None or not target.standing.is_present:
             return None
+        is_new = target.heard_ms is None and target.suspicion is None
+        if is_new and self._table.present_count > LARGE_CLUSTER:
+            target.failed_count += 1
+            if target.failed_count < FIRST_PROBES:
+                self._urgent[probe.target] = None
+                return None
         is_late = target.phi.phi(now_ms, self._tuning) >= self._tuning.phi_threshold
         return probe.target if is_late or not target.phi.is_telling(self._tuning) else None
 

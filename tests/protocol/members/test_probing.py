@@ -4,7 +4,8 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.protocol.members.probing import RELAYED_MAX
+from kvgossip.model.member import Standing
+from kvgossip.protocol.members.probing import FIRST_PROBES, LARGE_CLUSTER, RELAYED_MAX
 from kvgossip.wire import messages as m
 from tests.protocol.members.tables import SUSPECT, Hand, acquainted, claim, member, run
 
@@ -272,3 +273,25 @@ def test_a_probe_under_way_while_this_node_slept_blames_nobody() -> None:
     assert hand.membership.probing.failed_count == 0
     assert of_type(hand, m.Nack) == []
     assert hand.membership.health.multiplier == 3
+
+
+@pytest.mark.parametrize(
+    ("count", "was_heard", "probe_count"),
+    [(LARGE_CLUSTER + 1, False, FIRST_PROBES), (LARGE_CLUSTER + 1, True, 1), (LARGE_CLUSTER, False, 1)],
+    ids=["never heard", "heard", "small cluster"],
+)
+def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_times(
+    count: int, was_heard: bool, probe_count: int
+) -> None:
+    hand = Hand(1)
+    for number in range(2, count + 1):
+        hand.table.take_record(m.Record(member(number), Standing(member(number).generation)), 0)
+        if was_heard:
+            hand.membership.handle_heard(ReplicaId(number), 0)
+    probed = []
+    for now_ms in range(0, 60_000, 50):
+        hand.handle_timer(now_ms)
+        if hand.table.suspects:
+            break
+        probed += [ping.target for _, ping in hand.sent() if isinstance(ping, m.Ping)]
+    assert probed == [*hand.table.suspects] * probe_count
