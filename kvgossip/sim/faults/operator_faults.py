@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from kvgossip.model.ids import Address
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import GRACE_US
 from kvgossip.sim.faults.operator import Operator
@@ -101,7 +102,7 @@ class OperatorFaults:
     def _lead_between(self, rng: Random, duration_us: int) -> Action | None:
         """Start another cluster, and then a node that could connect it with this one.
 
-        A new node comes once the other cluster holds data, too. Before that the two may become one.
+        A new node comes once both of its seeds hold data. An empty one would rightly be taken along.
         """
         node = next(filter(None, (self._choose_usurped(rng) for _ in range(TRIES))), None)
         others = [node for node in self._cluster.up_nodes() if node.is_started]
@@ -112,17 +113,16 @@ class OperatorFaults:
         backup = self._operator.back_up(rng.choice(others)) if rng.random() < 0.5 else None
         self._excuse(node, duration_us)
         end_other = self._operator.usurp(node)
+        leads_to = (node.address,) if backup else (rng.choice(seeds), node.address)
         started: list[SimNode] = []
 
         def start() -> None:
             if self._is_over() or has_ended or len(self._cluster.nodes) >= NODES_MAX:
                 return
-            holds_data = node.replica is not None and node.replica.status().entry_count > 0
-            if backup is None and not holds_data:
+            if backup is None and not (node.is_up and all(map(self._holds_data, leads_to))):
                 self._cluster.scheduler.after(SECOND // 4, start)
                 return
             self._cluster.injected[Fault.BETWEEN] += 1
-            leads_to = (node.address,) if backup else (rng.choice(seeds), node.address)
             started.append(self._operator.start_between(leads_to, backup))
             self._excuse(started[0], duration_us)
 
@@ -139,6 +139,10 @@ class OperatorFaults:
 
         self._cluster.scheduler.after(SECOND, start)
         return end
+
+    def _holds_data(self, address: Address) -> bool:
+        node = next(node for node in self._cluster.nodes if node.address == address)
+        return node.disk.store.tree.root.row_count > 0
 
     def _damage(self, rng: Random, duration_us: int) -> Action | None:
         node = self._choose(rng)
