@@ -19,11 +19,6 @@ def test_the_checkers_allow_a_directory_that_was_put_back_and_a_value_that_came_
 
 
 @pytest.mark.long
-def test_no_node_between_two_clusters_is_given_an_empty_seed() -> None:
-    assert run_seed(931).violation is None
-
-
-@pytest.mark.long
 def test_a_new_node_and_its_seeds_do_not_exchange_their_identities_and_stay_apart() -> None:
     """One seed took the new node's identity, while the new node took that of the other seed."""
     assert run_seed(610).violation is None

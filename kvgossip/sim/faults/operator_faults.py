@@ -9,6 +9,7 @@ from functools import partial
 from random import Random
 
 from kvgossip.model.ids import Address
+from kvgossip.node.members.search import META_SEARCH, SearchRecord
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import GRACE_US
 from kvgossip.sim.faults.operator import Operator
@@ -102,9 +103,12 @@ class OperatorFaults:
     def _lead_between(self, rng: Random, duration_us: int) -> Action | None:
         """Start another cluster, and then a node that could connect it with this one.
 
-        A new node comes once both of its seeds hold data. An empty one would rightly be taken along.
+        A new node comes once the other cluster holds data, and its seed in this one is settled. Before that
+        they may rightly become one.
         """
-        node = next(filter(None, (self._choose_usurped(rng) for _ in range(TRIES))), None)
+        node = None
+        for _ in range(TRIES):
+            node = node or self._choose_usurped(rng)
         others = [node for node in self._cluster.up_nodes() if node.is_started]
         if node is None or len(others) < 2 or len(self._cluster.nodes) >= NODES_MAX:
             return None
@@ -119,7 +123,8 @@ class OperatorFaults:
         def start() -> None:
             if self._is_over() or has_ended or len(self._cluster.nodes) >= NODES_MAX:
                 return
-            if backup is None and not (node.is_up and all(map(self._holds_data, leads_to))):
+            holds_data = node.replica is not None and node.replica.status().entry_count > 0
+            if backup is None and not (holds_data and self._is_settled(leads_to[0])):
                 self._cluster.scheduler.after(SECOND // 4, start)
                 return
             self._cluster.injected[Fault.BETWEEN] += 1
@@ -140,9 +145,9 @@ class OperatorFaults:
         self._cluster.scheduler.after(SECOND, start)
         return end
 
-    def _holds_data(self, address: Address) -> bool:
+    def _is_settled(self, address: Address) -> bool:
         node = next(node for node in self._cluster.nodes if node.address == address)
-        return node.disk.store.tree.root.row_count > 0
+        return node.disk.store.get_meta(META_SEARCH) == SearchRecord.SETTLED.value
 
     def _damage(self, rng: Random, duration_us: int) -> Action | None:
         node = self._choose(rng)
