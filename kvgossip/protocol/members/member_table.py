@@ -48,8 +48,6 @@ class TrackedMember:
     is_hearsay: bool = False
     """True if this start learned of it from others, and no frame of its own has come yet."""
     heard_ms: int | None = None
-    failed_count: int = 0
-    """How many probes of it have failed before it was first heard."""
     notified_ms: int | None = None
     """When it last got a notice that it is gone here, although it speaks."""
     round_trip_ms: int | None = None

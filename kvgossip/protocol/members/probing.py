@@ -22,6 +22,7 @@ be news for all, and cost more links. So there a member that this node has never
 times before it is blamed. Whoever has heard it, or a suspicion of it, still blames it at once.
 """
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
@@ -37,7 +38,9 @@ RELAYED_MAX = 64
 """Pings that this node does for others at a time."""
 LARGE_CLUSTER = 33
 FIRST_PROBES = 5
-"""Among more than ``LARGE_CLUSTER`` members, this many probes must fail of one that was never heard."""
+"""Among more than ``LARGE_CLUSTER`` members, one that was never heard gets up to this many probes."""
+PATIENCE_MS = 60_000
+"""A node is that patient once in this time, or it would take long to find many dead members."""
 SEQUENCE_MASK = (1 << 32) - 1
 REPLICA_MASK = (1 << 64) - 1
 
@@ -97,6 +100,8 @@ class Probing:
         self._far_due = rng.random()
         """Grows by ``cross_zone_share`` a turn; at 1 it is the turn of another zone."""
         self._urgent: dict[ReplicaId, None] = {}
+        self._excused_ms: deque[int] = deque(maxlen=FIRST_PROBES - 1)
+        """When the last probes of newcomers failed that blamed nobody."""
         self._probe: Probe | None = None
         self._timed: Probe | None = None
         """The last probe, until its ack comes: any frame ends a probe, only the ack gives a round trip."""
@@ -291,13 +296,19 @@ class Probing:
         if target is None or not target.standing.is_present:
             return None
         is_new = target.heard_ms is None and target.suspicion is None
-        if is_new and self._table.present_count > LARGE_CLUSTER:
-            target.failed_count += 1
-            if target.failed_count < FIRST_PROBES:
-                self._urgent[probe.target] = None
-                return None
+        if is_new and self._table.present_count > LARGE_CLUSTER and self._is_patient(now_ms):
+            self._urgent[probe.target] = None
+            return None
         is_late = target.phi.phi(now_ms, self._tuning) >= self._tuning.phi_threshold
         return probe.target if is_late or not target.phi.is_telling(self._tuning) else None
+
+    def _is_patient(self, now_ms: int) -> bool:
+        """True if one more failed probe of a newcomer is excused."""
+        excused_ms = self._excused_ms
+        if len(excused_ms) == excused_ms.maxlen and now_ms < excused_ms[0] + PATIENCE_MS:
+            return False
+        excused_ms.append(now_ms)
+        return True
 
     def _succeed(self) -> None:
         self._probe = None

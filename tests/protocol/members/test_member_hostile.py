@@ -158,6 +158,7 @@ def test_a_record_with_another_address_makes_nobody_send_much_there() -> None:
     lair.cluster.run(60_000)
     sent = lair.cluster.sent_to[THIRD_PARTY] / 60 / len(lair.honest)
     assert 0 < sent <= 1_000, f"{sent:.0f} bytes/s a node"
+    lair.cluster.run(20_000)  # they make the cluster large, so the first of them get several probes
     before = lair.cluster.sent_to[THIRD_PARTY]
     lair.cluster.run(60_000)
     later = (lair.cluster.sent_to[THIRD_PARTY] - before) / 60 / len(lair.honest)
