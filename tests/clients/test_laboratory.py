@@ -30,9 +30,7 @@ def test_a_whole_round(tmp_path_factory: pytest.TempPathFactory) -> None:
         tab.shows("Guess: which colour will all nodes have?")
         tab.until("!!document.querySelector('.badge.A') && !!document.querySelector('.badge.B')")
         for kind in ("kv", "mv"):
-            both = f"document.querySelector('#act [aria-label=\"{kind} will have\"] button:last-child')"
-            tab.until(f"!!{both}")
-            tab.run(f"{both}.click()")
+            tab.click("both", f"document.querySelector('#act [aria-label=\"{kind} will have\"]')")
         tab.click("Heal", STEP)
         tab.shows("All hold the same again")
         tab.shows("Your guess was wrong for kv and right for mv.")
