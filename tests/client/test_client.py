@@ -150,7 +150,9 @@ def test_own_writes_are_read_at_every_node(connect, served):
             assert client.get("clicks", 0) == number
             client.set("clicks", number + 1)
             session = client.session
-        clients[0].delete("clicks")
+        last = clients[0].resume(session)
+        assert last.get("clicks") == 100  # else the delete may not cover the last write
+        last.delete("clicks")
 
 
 def test_a_browser_whose_last_write_was_lost_sees_what_is_left(served):
