@@ -138,21 +138,25 @@ def test_concurrent_values_stay_until_somebody_has_seen_them(kv):
     assert "cart" not in list(kv.mv.list())
 
 
-def test_own_writes_are_read_at_every_node(connect, served):
+@pytest.fixture
+def own_node():
+    """A node that no other test uses, for one that gives it a member."""
+    with serving(memory_node()) as served:
+        yield served
+
+
+def test_own_writes_are_read_at_every_node(connect, own_node):
     """Also by another client that is given the session, as the processes of a web application do."""
-    peer = served.node.replica.members(served.node.now())[0].member.peer
+    peer = own_node.node.replica.members(own_node.node.now())[0].member.peer
     with serving(memory_node("other", seeds=(peer,))) as other:
         until(lambda: other.node.is_ready and other.node.has_joined, "it has joined")
-        clients = [connect(f"http://127.0.0.1:{one.port}") for one in (served, other)]
+        clients = [connect(f"http://127.0.0.1:{one.port}") for one in (own_node, other)]
         session = ""
         for number in range(100):
             client = clients[number % 2].resume(session)
             assert client.get("clicks", 0) == number
             client.set("clicks", number + 1)
             session = client.session
-        last = clients[0].resume(session)
-        assert last.get("clicks") == 100  # else the delete may not cover the last write
-        last.delete("clicks")
 
 
 def test_a_browser_whose_last_write_was_lost_sees_what_is_left(served):
