@@ -1,11 +1,14 @@
 """Who has a write: each member answers from its own disk."""
 
+import pytest
+
 from kvgossip.model.dot import Dot
 from kvgossip.node.contract.effects import Send
 from kvgossip.node.contract.status import Copies
 from kvgossip.node.copies import FIRST_ASKED, Goal, Part
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
+from kvgossip.wire.messages import RumorPush
 from tests.node.hand import Hand, kv, run
 
 
@@ -162,3 +165,14 @@ def test_a_node_that_has_not_met_its_cluster_does_not_know_how_many_are_all() ->
     assert not answer(hand, ask(hand, written.dot, Goal(Part.ALL))).is_reached
     assert not answer(hand, ask(hand, written.dot, Goal(Part.MAJORITY))).is_reached
     assert answer(hand, ask(hand, written.dot, Goal(1))).is_reached
+
+
+@pytest.mark.parametrize("goal", [Goal(Part.ALL), None])
+def test_only_a_client_that_waits_for_copies_ends_a_pause_of_the_log(goal: Goal | None) -> None:
+    writer = cluster(3)[0]
+    pace = writer.replica._machines.spreading._log._pace
+    pace.pause_ends_ms = writer.now.monotonic_ms + 80
+    ask(writer, writer.write(kv("a"), b"1").dot, goal)
+    writer.advance(10)
+    is_pushed = any(isinstance(message, RumorPush) for message in writer.take_messages())
+    assert is_pushed == (goal is not None)

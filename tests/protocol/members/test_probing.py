@@ -4,8 +4,8 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import Standing
-from kvgossip.protocol.members.probing import FIRST_PROBES, LARGE_CLUSTER, RELAYED_MAX
+from kvgossip.model.member import MemberState, Standing
+from kvgossip.protocol.members.probing import FIRST_PROBES, LARGE_CLUSTER, PATIENCE_MS, RELAYED_MAX
 from kvgossip.wire import messages as m
 from tests.protocol.members.tables import SUSPECT, Hand, acquainted, claim, member, run
 
@@ -295,3 +295,24 @@ def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_time
             break
         probed += [ping.target for _, ping in hand.sent() if isinstance(ping, m.Ping)]
     assert probed == [*hand.table.suspects] * probe_count
+
+
+def test_a_node_excuses_the_probes_of_one_newcomer_a_minute() -> None:
+    hand = Hand(1)
+    for number in range(2, 200):
+        hand.table.take_record(m.Record(member(number), Standing(member(number).generation)), 0)
+    first_ms: dict[ReplicaId, int] = {}
+    repeated_ms = []
+    for now_ms in range(0, 2 * PATIENCE_MS, 50):
+        hand.handle_timer(now_ms)
+        for _, ping in hand.sent():
+            if (
+                not isinstance(ping, m.Ping)
+                or hand.table.peers[ping.target].standing.state > MemberState.ALIVE
+            ):
+                continue
+            if first_ms.setdefault(ping.target, now_ms) != now_ms:
+                repeated_ms.append(now_ms)
+    assert len(first_ms) > 2
+    assert sum(at_ms < PATIENCE_MS for at_ms in repeated_ms) == FIRST_PROBES - 1
+    assert max(repeated_ms) > PATIENCE_MS

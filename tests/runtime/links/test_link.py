@@ -210,3 +210,22 @@ def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: 
         assert bool(pings) != is_reply
 
     run_with_two(main)
+
+
+def test_a_link_that_carries_nothing_is_closed_although_it_waits_for_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(link_module, "IDLE_S", 1.0)
+    monkeypatch.setattr(link_module, "PING_AFTER_S", 0.1)
+    monkeypatch.setattr(transport_module, "CALM_TICK_S", 0.02)
+
+    async def main(one: Peer, two: Peer) -> None:
+        one.send(two)
+        await until(lambda: len(two.frames) == 1)
+        two.send(one, b"a reply")
+        link = two.transport._link_to(one.address)
+        assert link is not None
+        await until(lambda: two.transport._link_to(one.address) is not link)
+        assert not link.is_lost
+
+    run_with_two(main)
