@@ -1,8 +1,8 @@
 """The pace of a log: in a cluster that is slow to answer, a busy node sends fewer and larger pushes.
 
 A frame and its answer cost both nodes as much as some ten entries. Slow answers show that the peers lack
-processor time, wait for their disks, or are far away. Then a pause between two rounds of pushes saves more
-than it delays. A node with few writes never pauses, nor one whose clients wait for copies.
+processor time, wait for their disks, or are far away. Then a node pauses between two rounds of pushes, and
+its writes arrive later by up to that pause. It never pauses with few writes, or if a client waits for copies.
 """
 
 from collections.abc import Collection

@@ -40,7 +40,7 @@ LARGE_CLUSTER = 33
 FIRST_PROBES = 5
 """Among more than ``LARGE_CLUSTER`` members, one that was never heard gets up to this many probes."""
 PATIENCE_MS = 60_000
-"""A node is that patient once in this time, or it would take long to find many dead members."""
+"""The time in which a node excuses the probes of one newcomer. More would hide dead members for long."""
 SEQUENCE_MASK = (1 << 32) - 1
 REPLICA_MASK = (1 << 64) - 1
 
@@ -101,7 +101,7 @@ class Probing:
         """Grows by ``cross_zone_share`` a turn; at 1 it is the turn of another zone."""
         self._urgent: dict[ReplicaId, None] = {}
         self._excused_ms: deque[int] = deque(maxlen=FIRST_PROBES - 1)
-        """When the last probes of newcomers failed that blamed nobody."""
+        """When this node last excused failed probes of newcomers."""
         self._probe: Probe | None = None
         self._timed: Probe | None = None
         """The last probe, until its ack comes: any frame ends a probe, only the ack gives a round trip."""

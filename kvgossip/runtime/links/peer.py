@@ -14,7 +14,7 @@ REFUSED_RETRY_S = 5.0
 """Time between tries to reach a peer that refuses: only a person can change that."""
 CONNECT_ROUND_TRIPS = 4
 CONNECT_S = 0.02
-"""A try that gets through has its connection after this time and ``CONNECT_ROUND_TRIPS``."""
+"""A try is taken to hang if it has no connection after this time plus ``CONNECT_ROUND_TRIPS``."""
 FRAMES_WAIT_S = 2.0
 """How long frames wait for a link. Opening one may take longer."""
 FRAMES_WAIT_LATE = 10
@@ -29,7 +29,7 @@ DIALS_PER_S_MAX = 64.0
 HALVED_LATE_S = 0.01
 """The lateness at which a node dials at half the rate. Ten times as late, it dials at about a tenth."""
 STARVED_S = 0.1
-"""A node that is later than this hurries no try: its peers are probably slow, and not cut off."""
+"""A node that is later than this dials nobody early: its peers are probably slow, and not cut off."""
 
 
 @dataclass(slots=True)
