@@ -204,8 +204,7 @@ class CatchingUp:
             is_news = True
         if is_news:
             self.handle_members(now_ms)
-        may_copy = self.stage in (Stage.LOOKING, Stage.ALONE) and not self._is_founder
-        if is_first and hello.has_data and may_copy:
+        if is_first and hello.has_data and self._lacks_first_writes():
             self._begin_to_copy(sender, now_ms)
 
     def handle_members(self, now_ms: int) -> None:
@@ -305,6 +304,16 @@ class CatchingUp:
         assert not serves_a_part, "a node serves a part of the data, and a complete copy is in reach"
 
     # -- details
+
+    def _lacks_first_writes(self) -> bool:
+        """True if this node must copy when it hears that its own cluster holds data.
+
+        One that has served since the cluster was empty need not, once it holds rows. The news may come from a
+        node that has just joined, and be about these very rows.
+        """
+        if self.stage is Stage.ALONE:
+            return not (self._is_founder or self._store.tree.root.row_count)
+        return self.stage is Stage.LOOKING and not self._is_founder
 
     def _begin_to_copy(self, source: str, now_ms: int) -> None:
         self._enter(Stage.COPYING, now_ms)

@@ -389,3 +389,19 @@ def test_a_node_with_data_waits_for_nobody_when_it_restarts() -> None:
     two.commit()
     assert is_ready(one.crashed(start=5, seeds=("n2",)))
     assert is_ready(two.crashed(start=6, seeds=("n1",)))
+
+
+@pytest.mark.parametrize("second_stops", [False, True])
+def test_first_nodes_do_not_copy_from_a_newcomer_that_has_only_joined_them(second_stops: bool) -> None:
+    """The newcomer says that its cluster holds data. Those are the writes of the first nodes."""
+    one, two = Hand("n1"), Hand("n2", seeds=("n1",), start=2)
+    run([one, two], 100)
+    one.write(kv("a"), b"1")
+    run([one, two], 100)
+    three = Hand("n3", seeds=("n1",), start=3)
+    first = [one] if second_stops else [one, two]
+    for _ in range(2_000):
+        run([*first, three], 1)
+        assert all(map(is_ready, first))
+    assert is_ready(three)
+    assert three.bodies(kv("a")) == [b"1"]
