@@ -22,3 +22,15 @@ def test_the_checkers_allow_a_directory_that_was_put_back_and_a_value_that_came_
 def test_a_new_node_and_its_seeds_do_not_exchange_their_identities_and_stay_apart() -> None:
     """One seed took the new node's identity, while the new node took that of the other seed."""
     assert run_seed(610).violation is None
+
+
+@pytest.mark.long
+def test_a_node_that_holds_only_numbers_and_elements_can_be_copied() -> None:
+    """The checker took it for empty, and demanded the key of a node that had only just joined."""
+    assert run_seed(1219).violation is None
+
+
+@pytest.mark.long
+def test_a_delete_that_has_seen_an_add_has_seen_the_earlier_adds_of_that_writer() -> None:
+    """They were in the sum that its node showed, and not in its clock yet."""
+    assert run_seed(1767).violation is None

@@ -53,7 +53,7 @@ class ChangesAddUp(Checker):
         alive = [
             change
             for change in changes
-            if not any(reset is not change and reset.seen.covers(change.dot) for reset in resets)
+            if not any(reset is not change and _has_seen(reset, change, changes) for reset in resets)
         ]
         adds = [change.value for change in alive if change.op is Op.ADD]
         if key[0] != Kind.KV:  # whoever adds an element wins over whoever removes it
@@ -61,3 +61,21 @@ class ChangesAddUp(Checker):
         last = max(resets, key=lambda change: self._ledger.tally_stamps.get(change.dot, 0), default=None)
         base = None if last is None or last.op is Op.DELETE else last.value
         return base if not adds else (base or 0) + sum(adds)
+
+
+def _has_seen(reset: TallyChange, change: TallyChange, of_key: Sequence[TallyChange]) -> bool:
+    """True if the node of ``reset`` had seen ``change``.
+
+    A row names only the last add of each writer, and its sum includes the earlier ones. So a node can show an
+    add before its clock covers that add.
+    """
+    return reset.seen.covers(change.dot) or (
+        change.op is Op.ADD
+        and any(
+            later.dot.writer == change.dot.writer
+            and later.dot.counter > change.dot.counter
+            and later.op is Op.ADD
+            and reset.seen.covers(later.dot)
+            for later in of_key
+        )
+    )

@@ -29,24 +29,29 @@ class WholeBeforeServing(Checker):
     def _holders(self, node: str) -> dict[str, set[Key]]:
         """What each other node of the cluster holds now, if that is anything."""
         return {
-            other: set(disk.rows)
-            for other, disk in self._ledger.disks.items()
-            if other != node and (disk.rows or other in self._damaged) and other not in self._ledger.strangers
+            other: keys
+            for other in self._ledger.disks
+            if other != node and other not in self._ledger.strangers
+            if (keys := self._keys(other)) or other in self._damaged
         }
+
+    def _keys(self, node: str) -> set[Key]:
+        disk = self._ledger.disks[node]
+        return {*disk.rows, *disk.tallies}
 
     def on_replaced(self, node: str) -> None:
         self._damaged.discard(node)
-        rows = self._ledger.disks[node].rows
+        keys = self._keys(node)
         for other, held in self._held.items():
             held.pop(node, None)
-            if rows and other != node:
-                held[node] = set(rows)
+            if keys and other != node:
+                held[node] = keys
 
     def on_damaged(self, node: str) -> None:
         self._damaged.add(node)
         for other, held in self._held.items():
             if other != node:
-                held[node] = set(self._ledger.disks[node].rows)
+                held[node] = self._keys(node)
 
     def on_event(self, node: str, event: Event) -> None:
         if event.name == "catching-up":
@@ -65,7 +70,7 @@ class WholeBeforeServing(Checker):
         self._copying.remove(node)
         if not held or node in self._ledger.strangers:
             return
-        missing = [[key for key in keys if self._ledger.row(node, key) is None] for keys in held.values()]
+        missing = [[key for key in keys if self._ledger.lacks(node, key)] for keys in held.values()]
         if all(missing):
             least = min(missing, key=len)
             raise self.fail(

@@ -92,6 +92,7 @@ class Ledger:
         self._entries: dict[tuple[Key, bytes], Register] = {}
         self.tally_stamps: dict[Dot, Stamp] = {}
         """The stamps of the PUTs and DELETEs of keys that are no registers."""
+        self._forgotten_tallies: set[Key] = set()
 
     def add_node(self, node: str, disk: DiskView | None = None) -> None:
         """Register a new node. ``disk``: what its disk holds, from ``copy_disk``; None if it is empty."""
@@ -167,6 +168,7 @@ class Ledger:
         """Note a row of a key that is no register."""
         if data is None or digest is None:
             del disk.tallies[key]
+            self._forgotten_tallies.add(key)
             return
         entry = disk.tallies[key] = decode_entry(key, data)
         disk.digests.add((key, digest))
@@ -203,6 +205,12 @@ class Ledger:
     def row(self, node: str, key: Key) -> Register | None:
         """What the disk of ``node`` holds of ``key``, with what was forgotten."""
         return self.with_forgotten(key, self.disks[node].rows.get(key))
+
+    def lacks(self, node: str, key: Key) -> bool:
+        """True if the disk of ``node`` has no row of ``key``, of whatever kind, and none was forgotten."""
+        if is_tallied(key):
+            return key not in self.disks[node].tallies and key not in self._forgotten_tallies
+        return self.row(node, key) is None
 
     def was_unseen(self, dot: Dot, earlier: DiskWrite) -> bool:
         """True if those who deleted and forgot ``earlier`` had not seen the write ``dot`` of its key by then.
