@@ -786,3 +786,15 @@ def test_a_node_that_copies_serves_all_or_says_that_it_has_a_part(event: str) ->
     else:
         story.checker.on_event("n2", Event(event, {}))
     story.checker.on_serving("n2", {"n1"})
+
+
+def test_a_damaged_disk_owes_a_copy_no_key_that_it_got_after_the_copy_began() -> None:
+    story = Story(WholeBeforeServing)
+    story.disk(1, {KV: kv(A1, 10, b"a")}, A1)
+    story.checker.on_started("n2")
+    story.checker.on_event("n2", Event("catching-up", {}))
+    story.disk(1, {MV: mv([A2], (A2, b"b"))}, A2)
+    story.checker.on_replaced("n1")
+    story.checker.on_damaged("n1")
+    story.disk(2, {KV: kv(A1, 10, b"a")}, A1)
+    story.checker.on_serving("n2", {"n1"})

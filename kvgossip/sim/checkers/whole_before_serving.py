@@ -43,15 +43,15 @@ class WholeBeforeServing(Checker):
         self._damaged.discard(node)
         keys = self._keys(node)
         for other, held in self._held.items():
-            held.pop(node, None)
+            owed = held.pop(node, keys)
             if keys and other != node:
-                held[node] = keys
+                held[node] = owed & keys
 
     def on_damaged(self, node: str) -> None:
         self._damaged.add(node)
         for other, held in self._held.items():
             if other != node:
-                held[node] = self._keys(node)
+                held.setdefault(node, set())
 
     def on_event(self, node: str, event: Event) -> None:
         if event.name == "catching-up":
