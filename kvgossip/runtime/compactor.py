@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.node.contract.effects import Event
+from kvgossip.runtime.clock import shared_pause_s
 from kvgossip.store.base import Store
 from kvgossip.store.rocks.store import RocksStore
 
@@ -71,7 +72,7 @@ class Compactor:
         """Compact whenever that is due, as long as the node runs."""
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._asked.wait(), ASK_PAUSE_S)
+                await asyncio.wait_for(self._asked.wait(), shared_pause_s(ASK_PAUSE_S))
             began_s = time.monotonic()
             try:
                 if self._asked.is_set() or self._is_due(began_s):

@@ -62,6 +62,9 @@ _READ_TURNS = 8
 """Turns of the loop in which these frames are read before the timer is handled."""
 _TIMER_S_MIN = 0.001
 _TIMER_FAR_MS = 200
+_TIMER_EARLY_S = 0.002
+"""A timer may ring this much too early: uvloop 0.22 rounds its delay and its clock to milliseconds
+(``call_later`` in its ``loop.pyx``)."""
 
 P = ParamSpec("P")
 Reply = Callable[[Result | KvGossipError], None]
@@ -454,6 +457,8 @@ class Engine:
                 return
             self._timer.cancel()
         delay_s = max(due_ms / 1_000 - now_s, _TIMER_S_MIN)
+        if delay_s * 1_000 >= _TIMER_FAR_MS:
+            delay_s += _TIMER_EARLY_S  # or an idle node would wake twice
         self._timer = self._loop.call_later(delay_s, self._handle_timer)
         self._timer_planned_s = now_s + delay_s
         self._timer_due_ms = due_ms

@@ -25,6 +25,7 @@ from kvgossip.node.contract.effects import Event
 from kvgossip.runtime.addresses.endpoint import EndpointError, is_only_here
 from kvgossip.runtime.addresses.names import Names
 from kvgossip.runtime.addresses.seed_report import Answers, SeedAnswer, SeedState
+from kvgossip.runtime.clock import shared_pause_s
 from kvgossip.runtime.invitations.inviting import Inviting
 from kvgossip.runtime.links.faults import Faults
 from kvgossip.runtime.links.handshake import (
@@ -320,7 +321,7 @@ class Transport:
             for event in self._secret_vote.take_events(now_s, len(self.linked())):
                 self._handlers.handle_event(event)
         is_calm = all(peer.link is not None and not peer.link.is_in_doubt for peer in peers)
-        self._plan_tick(now_s + (CALM_TICK_S if is_calm else _TICK_S))
+        self._plan_tick(now_s + (shared_pause_s(CALM_TICK_S) if is_calm else _TICK_S))
 
     def _plan_tick(self, due_s: float) -> None:
         if self._tick_handle is not None:

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from time import monotonic, process_time
 
 from kvgossip.node.contract.effects import Event
+from kvgossip.runtime.clock import shared_pause_s
 from kvgossip.runtime.measuring.histogram import Histogram
 
 BEAT_S = 0.25
@@ -63,7 +64,7 @@ class Watchdog:
     def _beat(self) -> None:
         now_s, used_s = monotonic(), process_time()
         is_idle = used_s - self._used_s < IDLE_SHARE * (now_s - self._beat_s)
-        pause_s = IDLE_BEAT_S if is_idle else BEAT_S
+        pause_s = shared_pause_s(IDLE_BEAT_S) if is_idle else BEAT_S
         self._lag.observe(max(now_s - self._due_s, 0.0))
         self._beat_s, self._due_s, self._used_s = now_s, now_s + pause_s, used_s
         self._timer = asyncio.get_running_loop().call_later(pause_s, self._beat)
