@@ -63,7 +63,7 @@ _READ_TURNS = 8
 _TIMER_S_MIN = 0.001
 _TIMER_FAR_MS = 200
 _TIMER_EARLY_S = 0.002
-"""A timer may ring this much too early: uvloop 0.22 rounds its delay and its clock to milliseconds
+"""A timer may ring this much too early: uvloop 0.24 rounds its delay and its clock to milliseconds
 (``call_later`` in its ``loop.pyx``)."""
 
 P = ParamSpec("P")

@@ -4,7 +4,7 @@ RocksDB compacts by itself and never looks at the free space. After an ENOSPC it
 
 * While there is room for whatever RocksDB may begin, it decides by itself.
 * Otherwise the disk is *tight*. RocksDB begins no compaction then. All are steps of a single key
-  (``rocks_steps.py``), one after the other. Each begins only if it fits into what is free above
+  (``rocks/steps.py``), one after the other. Each begins only if it fits into what is free above
   ``RESERVE_BYTES``.
 
 On a tight disk whoever writes also keeps the tables in order, before each batch. Else level 0 would grow, and

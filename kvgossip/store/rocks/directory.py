@@ -1,7 +1,7 @@
 """Whether a directory can be used for a database, found out without changing anything in it.
 
 A directory with a database is used if that is ours, whatever else lies there. One without is used if it is
-empty, but for what file systems, crashes and people leave (``rocks_files.py``). So a wrong ``--data-dir``
+empty, but for what file systems, crashes and people leave (``rocks/files.py``). So a wrong ``--data-dir``
 does not mix our files with somebody's work.
 
 A look by opening would change another program's database: rocksdict 0.3.29 writes ``rocksdict-config.json``

@@ -17,7 +17,7 @@ RESTORING = "RESTORING"
 """Lies in a directory that a restore is filling. One that was killed at once would otherwise leave what looks
 like the directory of a new node."""
 SYNCED = ".synced"
-"""How much of the log was synced (``rocks_log_end.py``). Release 0.2.0 ignores a file with such a name."""
+"""How much of the log was synced (``rocks/log_end.py``). Release 0.2.0 ignores a file with such a name."""
 LIBRARY_RECORD = "rocksdict-config.json"
 SECRET = "secret"
 JOINED = "joined.toml"

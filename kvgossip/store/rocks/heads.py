@@ -14,7 +14,7 @@ checksum is one of type and payload, and thus tells what they were: then the hea
 lost. Otherwise it gets a type that RocksDB refuses, except at the end of a file, where a cut is normal.
 
 A power loss may leave zeros at the end of a file. In the log they may stand for an acknowledged batch, so
-RocksDB has to refuse them, and ``rocks_log_end.py`` finds out. In the MANIFEST they do not matter: RocksDB
+RocksDB has to refuse them, and ``rocks/log_end.py`` finds out. In the MANIFEST they do not matter: RocksDB
 relies on no record there before it is synced.
 
 The log and the MANIFEST have one format. They are a sequence of blocks, a block of fragments, a fragment a

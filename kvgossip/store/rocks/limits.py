@@ -7,7 +7,7 @@ itself:
     the log until it is cut      LOG_BYTES_MAX
     what is in memory, flushed   MEMTABLE_BYTES_MAX filling + as much being flushed
 
-Compactions leave it alone (``rocks_compaction.py``). So only other programs can use it up.
+Compactions leave it alone (``rocks/compaction.py``). So only other programs can use it up.
 """
 
 import os

@@ -3,17 +3,17 @@
 The families are flushed atomically, so after a crash all of them are of the same moment.
 
 **The log after a crash.** A torn last record is what a power loss leaves. Nobody was told that it was stored,
-so it is cut off without a word (``rocks_log_end.py``). Other damage is a loss: the directory is opened
+so it is cut off without a word (``rocks/log_end.py``). Other damage is a loss: the directory is opened
 point-in-time, which drops everything behind the damage, maybe acknowledged batches too. What RocksDB would
-overlook is mended first, or made visible to it (``rocks_heads.py``). ``lost_log`` then says why, and the
+overlook is mended first, or made visible to it (``rocks/heads.py``). ``lost_log`` then says why, and the
 node must write under a new id. A file ``LOST-LOG`` keeps the reason until the first batch under the new id is
 durable, in case the node crashes before that.
 
 **A full disk at the start.** RocksDB cannot open for writing without space. It is opened read-only, after a
 sync of the log. Without the sync reads could show rows that a power loss still takes away.
 
-**Space.** Below ``RESERVE_BYTES`` nothing is written (``rocks_limits.py``). Values need more, so that a
-compaction has room as well (``rocks_space.py``). If one fails all the same, its inputs stay. If writes stall
+**Space.** Below ``RESERVE_BYTES`` nothing is written (``rocks/limits.py``). Values need more, so that a
+compaction has room as well (``rocks/space.py``). If one fails all the same, its inputs stay. If writes stall
 then, the database is opened again once there is space.
 
 **Memory** is the memtables (at most twice ``MEMTABLE_BYTES_MAX``), one block cache for all families, in which

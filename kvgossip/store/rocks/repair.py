@@ -15,7 +15,7 @@ opened, or the node's own records (replica id, clock) are in a damaged block, no
 set aside, the node begins anew as another replica, and its peers bring the data.
 
 The copy is made in ``REPAIRED`` and replaces the old files, which move to ``DAMAGED``. If this is
-interrupted, the next repair or the next opening completes it (``rocks_swap.py``).
+interrupted, the next repair or the next opening completes it (``rocks/swap.py``).
 """
 
 from collections.abc import Iterator

@@ -4,10 +4,10 @@ RocksDB writes by itself: it flushes its memtables and compacts its files. After
 more until it is opened again. So two marks are kept:
 
     VALUES_BYTES_MIN   below it a node takes deletes, and no values
-    RESERVE_BYTES      below it nothing is written (``rocks_limits.py``)
+    RESERVE_BYTES      below it nothing is written (``rocks/limits.py``)
 
 A delete frees nothing by itself. It adds a tombstone, and a compaction drops the value. A compaction works in
-steps (``rocks_compaction.py``), and each writes its result before it gives space back. The room between the
+steps (``rocks/compaction.py``), and each writes its result before it gives space back. The room between the
 marks is for that.
 
 A batch holds what many clients asked for, and is stored or refused as a whole. One value in it would refuse

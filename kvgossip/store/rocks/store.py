@@ -4,7 +4,7 @@
 disk. Reads go through the pinned view until ``publish`` drops it, so nothing is seen before it is durable.
 
 If RocksDB's write fails, nothing was stored. If the sync fails, or anything with an EIO, the outcome is
-unknown (``rocks_errors.py``). The view then stays pinned, and the store takes no more batches until the node
+unknown (``rocks/errors.py``). The view then stays pinned, and the store takes no more batches until the node
 is restarted.
 
 After any other error of the file system, or a start on a full disk, RocksDB takes no batch until the
@@ -12,11 +12,11 @@ directory is opened again. The next ``write`` does that if there is space and a 
 it succeeds, readers have a read-only view of the same rows. (While rocksdict opens a database it holds the
 interpreter lock: for some 10 ms, and for 0.3 s with a full log.)
 
-See ``rocks_records.py`` for what lies where, ``rocks_open.py`` for the directory and its recovery, and
-``rocks_space.py`` for what is still written to a disk that is nearly full.
+See ``rocks/records.py`` for what lies where, ``rocks/opening.py`` for the directory and its recovery, and
+``rocks/space.py`` for what is still written to a disk that is nearly full.
 
 Ranges of hashes in which the tree has no row are not looked up: what was deleted may still be there to step
-over (``rocks_reads.py``).
+over (``rocks/reads.py``).
 
 Invariants: there is exactly one row in *hashes* for each in *entries*. The records of the tree fit the rows,
 or their header is missing; in that case the next start computes hashes, digests, dues and tree anew from
@@ -268,7 +268,7 @@ class RocksStore:
         return self._garbage.sum_bytes
 
     def needs_compaction(self, *, quiet_s: float) -> bool:
-        """True if a compaction is worth now what it writes, and has room (``rocks_garbage.py``).
+        """True if a compaction is worth now what it writes, and has room (``rocks/garbage.py``).
 
         ``quiet_s``: how long the writers must be quiet before. Raises ``StoreError``.
         """
