@@ -798,3 +798,16 @@ def test_a_damaged_disk_owes_a_copy_no_key_that_it_got_after_the_copy_began() ->
     story.checker.on_damaged("n1")
     story.disk(2, {KV: kv(A1, 10, b"a")}, A1)
     story.checker.on_serving("n2", {"n1"})
+
+
+def test_a_copy_that_another_node_has_completed_meanwhile_is_as_good_as_the_first() -> None:
+    """``n1`` wrote alone, and ``n3`` did not know of it."""
+    story = Story(WholeBeforeServing)
+    story.disk(1, {KV: kv(A1, 10, b"a")}, A1)
+    for node in ("n2", "n3"):
+        story.checker.on_started(node)
+        story.checker.on_event(node, Event("catching-up", {}))
+    for number in (2, 3):
+        story.disk(number, {MV: mv([B1], (B1, b"b"))}, B1)
+    story.checker.on_serving("n3", {"n2"})
+    story.checker.on_serving("n2", {"n1", "n3"})

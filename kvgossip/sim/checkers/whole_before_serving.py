@@ -2,9 +2,10 @@
 
 Else its clients find nothing under keys that exist, and write a default over the real value. Complete means
 all keys that some other node held when this one started, or that one which served held when it began to copy.
-One that it cannot know of does not count: a node that has not reached the others yet. A node that reaches no
-complete copy for long serves what it has, and logs that. A damaged disk gives what it has left, and so does
-a directory that was put back: nobody can tell that there was more.
+A copy that another node has completed meanwhile is as good. One that it cannot know of does not count: a node
+that has not reached the others yet. A node that reaches no complete copy for long serves what it has, and
+logs that. A damaged disk gives what it has left, and so does a directory that was put back: nobody can tell
+that there was more.
 """
 
 from kvgossip.model.ids import Key
@@ -19,11 +20,12 @@ class WholeBeforeServing(Checker):
         super().__init__(history, ledger)
         self._held: dict[str, dict[str, set[Key]]] = {}
         """By node: what each of the others held when it started."""
-        self._copying: set[str] = set()
+        self._copying: dict[str, list[set[Key]]] = {}
+        """By node that copies: the copies that others have completed meanwhile."""
         self._damaged: set[str] = set()
 
     def on_started(self, node: str) -> None:
-        self._copying.discard(node)
+        self._copying.pop(node, None)
         self._held[node] = self._holders(node)
 
     def _holders(self, node: str) -> dict[str, set[Key]]:
@@ -55,23 +57,25 @@ class WholeBeforeServing(Checker):
 
     def on_event(self, node: str, event: Event) -> None:
         if event.name == "catching-up":
-            self._copying.add(node)
+            self._copying.setdefault(node, [])
             serving = {
                 other: keys for other, keys in self._holders(node).items() if other not in self._copying
             }
             self._held[node] = self._held.get(node, {}) | serving
         elif event.name == "copy-incomplete":
-            self._copying.discard(node)
+            self._copying.pop(node, None)
 
     def on_serving(self, node: str, known: set[str]) -> None:
         held = {other: keys for other, keys in self._held[node].items() if other in known}
         if node not in self._copying:
             return
-        self._copying.remove(node)
-        if not held or node in self._ledger.strangers:
+        complete = [*held.values(), *self._copying.pop(node)]
+        if node in self._ledger.strangers:
             return
-        missing = [[key for key in keys if self._ledger.lacks(node, key)] for keys in held.values()]
-        if all(missing):
+        for completed in self._copying.values():
+            completed.append(self._keys(node))
+        missing = [[key for key in keys if self._ledger.lacks(node, key)] for keys in complete]
+        if held and all(missing):
             least = min(missing, key=len)
             raise self.fail(
                 f"{node} serves, and lacks {len(least)} keys that others held: {sorted(least)[:3]}"
