@@ -89,7 +89,8 @@ class Compactions:
                     if step is not None and not self._do(family, step):
                         lacking.append(step.size)
                 start = None if step is None else step.key + b"\0"
-        check()
+        with self.lock:
+            check()
         return min(lacking, default=0)
 
     def adapt(self, free: int) -> None:

@@ -149,7 +149,9 @@ class Database:
 
         Returns what ``Compactions.run`` does. Raises ``StoreError`` if it fails or the database is closed.
         """
-        failures = self.background_error_count()
+        with self.compactions.lock:  # so that the database is not closed meanwhile
+            self._check_open()
+            failures = self.background_error_count()
 
         def check() -> None:
             self._check_open()

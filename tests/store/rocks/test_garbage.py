@@ -21,7 +21,7 @@ from kvgossip.store.rocks.garbage import (
     Garbage,
     measure_replaced,
 )
-from kvgossip.store.rocks.opening import Database
+from kvgossip.store.rocks.opening import Database, open_database
 from kvgossip.store.rocks.records import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rocks.test_repair import fill as fill_small
@@ -326,3 +326,10 @@ def test_a_store_can_be_closed_in_the_middle_of_a_compaction(tmp_path: Path) -> 
     assert again.tree.root.row_count == ROWS
     again.check_invariants()
     again.close()
+
+
+def test_a_compaction_that_begins_as_the_database_closes_says_so(tmp_path: Path) -> None:
+    database = open_database(tmp_path)
+    database.close()
+    with pytest.raises(StoreError, match="is closed"):
+        database.compact()
