@@ -22,7 +22,7 @@ CALM_CORES = 1.0
 """Of two: that all nodes together use less shows that the last ones have settled."""
 SEEDS = 3
 TARGETS_FEW = {"idle_bytes_per_s": 500.0, "idle_cpu_share": 0.003}
-TARGETS_MANY = {"idle_bytes_per_s": 20_000.0, "idle_cpu_share": 0.007}
+TARGETS_MANY = {"idle_bytes_per_s": 20_000.0, "idle_cpu_share": 0.007, "runs_without_rest": 0.0}
 START_TIMEOUT_S = 300.0
 
 
@@ -35,7 +35,7 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with")
     options = parser.parse_args(arguments)
     if options.before is None:
-        runs = [measure(options.nodes, options.settle, options.seconds) for _ in range(options.runs)]
+        runs = measure_runs(options.nodes, options.settle, options.seconds, options.runs)
     else:
         runs = compare(options.nodes, options.settle, options.seconds, options.runs, options.before)
     parameters = {"nodes": options.nodes, "settle_s": options.settle, "seconds": options.seconds}
@@ -43,6 +43,19 @@ def main(arguments: list[str]) -> None:
     if options.before is not None:
         targets = {"cpu_to_before": 0.75}
     write_result(f"idle-{options.nodes}-nodes", parameters, runs, targets)
+
+
+def measure_runs(count: int, settle_s: float, seconds: float, run_count: int) -> list[Figures]:
+    """The runs that came to rest. Each says how many others did not."""
+    runs = []
+    for number in range(1, run_count + 1):
+        try:
+            runs.append(measure(count, settle_s, seconds))
+        except ClusterError as error:
+            print(f"run {number}: {error}", flush=True)
+        else:
+            print(f"run {number}: {runs[-1]}", flush=True)
+    return [figures | {"runs_without_rest": run_count - len(runs)} for figures in runs or [{}]]
 
 
 def measure(count: int, settle_s: float, seconds: float) -> Figures:

@@ -15,6 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -87,7 +88,10 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--sweep", choices=SWEEPS, help="several settings instead of one")
     parser.add_argument("--name", default="partition", help="of the result")
+    parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with, in turns")
     options = parser.parse_args(arguments)
+    if options.before is not None and options.mode == "docker":
+        parser.error("--before needs --mode loopback or netns: containers run this checkout")
     setting = Setting(
         options.mode,
         options.nodes,
@@ -98,20 +102,25 @@ def main(arguments: list[str]) -> None:
     )
     if options.sweep:
         swept = [replace(setting, **changes) for changes in SWEEPS[options.sweep]]
-        write_points(options.name, [(vars_of(each), measure_runs(each, options.runs)[0]) for each in swept])
+        points = [(vars_of(each), measure_runs(each, options.runs, options.before)[0]) for each in swept]
+        write_points(options.name, points)
     else:
-        runs, series = measure_runs(setting, options.runs)
+        runs, series = measure_runs(setting, options.runs, options.before)
         has_many = setting.keys * setting.divergence >= MANY
         targets = TARGETS | (TARGET_OF_MANY if has_many else {})
         write_result(options.name, vars_of(setting), runs, targets, series)
 
 
-def measure_runs(setting: Setting, count: int) -> tuple[list[Figures], Series]:
-    """Figures of each run, and the curves of the last one."""
+def measure_runs(setting: Setting, count: int, before: Path | None) -> tuple[list[Figures], Series]:
+    """Figures of each run, and the curves of the last one. The code in ``before`` runs after each."""
     runs = []
     series: Series = {}
     for seed in range(1, count + 1):
         figures, series = asyncio.run(measure(setting, Random(seed)))
+        if before is not None:
+            was, _ = asyncio.run(measure(setting, Random(seed), before))
+            figures["converged_s_before"] = was["converged_s"]
+            figures["converged_to_before"] = figures["converged_s"] / was["converged_s"]
         runs.append(figures)
         print(
             f"run {seed}: converged {figures['converged_s']:.2f} s, x{figures['payload_ratio']:.2f}",
@@ -127,9 +136,9 @@ def vars_of(setting: Setting) -> dict[str, object]:
     }
 
 
-async def measure(setting: Setting, rng: Random) -> tuple[Figures, Series]:
+async def measure(setting: Setting, rng: Random, checkout: Path | None = None) -> tuple[Figures, Series]:
     module = "kvgossip" if setting.has_rumors else "bench.without_rumors"
-    with start_testbed(setting.mode, setting.nodes, module=module) as bed:
+    with start_testbed(setting.mode, setting.nodes, module=module, checkout=checkout) as bed:
         return await _Run(setting, bed, rng).run()
 
 

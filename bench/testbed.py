@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import Protocol
 from urllib.request import Request, urlopen
 
+from bench.checkout import use_checkout
 from bench.namespaces import Network, network
 from kvgossip.cli.demo.local_cluster import LocalCluster
 from tests.docker.cluster import NODES, Cluster, wait_until
@@ -41,8 +42,13 @@ class Testbed(Protocol):
 
 
 @contextmanager
-def start_testbed(mode: str, nodes: int, *, module: str = "kvgossip") -> Iterator[Testbed]:
-    """Raises ``ClusterError``, or ``CalledProcessError`` where rights or programs are missing."""
+def start_testbed(
+    mode: str, nodes: int, *, module: str = "kvgossip", checkout: Path | None = None
+) -> Iterator[Testbed]:
+    """Raises ``ClusterError``, or ``CalledProcessError`` where rights or programs are missing.
+
+    Containers run neither another ``module`` nor the code of another ``checkout``.
+    """
     if mode == "docker":
         with _containers(nodes) as containers:
             yield containers
@@ -51,6 +57,7 @@ def start_testbed(mode: str, nodes: int, *, module: str = "kvgossip") -> Iterato
     with LocalCluster(nodes, flags=flags) as cluster:
         for node in cluster.nodes:
             node.command[node.command.index("-m") + 1] = module
+            use_checkout(node, checkout)
         if mode == "netns":
             with network(cluster.nodes) as net:
                 _start(cluster)
