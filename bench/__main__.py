@@ -2,7 +2,9 @@
 
 import sys
 from importlib import import_module
+from pathlib import Path
 
+from bench.checkout import write_bytecode
 from bench.interpreter import explain_refusal, is_optimized
 
 NAMES = (
@@ -43,6 +45,7 @@ def main() -> int:
         print(explain_refusal(), file=sys.stderr)  # before the runs, which may take long
         if "--report" in sys.argv:
             return 1
+    write_bytecode(Path(__file__).resolve().parent.parent)
     import_module(f"bench.{sys.argv[1]}").main(sys.argv[2:])
     return 0
 
