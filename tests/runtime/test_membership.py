@@ -191,15 +191,15 @@ def test_a_node_that_stalled_or_stops_tells_the_others(monkeypatch: pytest.Monke
             two._vitals = vitals.VitalsMeter(None, lambda: stalls)
             two._running().handle_vitals(two._vitals.read())
             await until(lambda: troubles_of_n2(one) == ())
+            await until(lambda: not one._running()._is_pump_due)  # hooks get a change a turn after the table
             told: list[tuple[str, ...]] = []
             one.on_member(MemberEventKind.CHANGE, lambda event: told.append(event.member.troubles))
             stalls = 1
             two._running().handle_vitals(two._vitals.read())
-            # The table shows a change one turn before the hooks get it, so an earlier one may come first.
-            await until(lambda: told[-1:] == [("loop-stalled",)])
+            await until(lambda: told == [("loop-stalled",)])
             monkeypatch.setattr(vitals, "STALL_TOLD_S", 0.0)
             two._running().handle_vitals(two._vitals.read())
-            await until(lambda: told[-2:] == [("loop-stalled",), ()])
+            await until(lambda: told == [("loop-stalled",), ()])
             await two.stop()
             await until(lambda: states(one)["n2"] == "left")
 
