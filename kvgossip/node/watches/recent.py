@@ -2,20 +2,24 @@
 
 The order is that of the commits of this node. Marks say what the node had seen by then. So for a client that
 has seen all of a mark, only what changed after it can be new.
+
+Keys are kept in two generations. When the newer one is full, the older one is dropped as a whole, which costs
+less than to drop one key for each that comes.
 """
 
 from bisect import bisect_left
-from collections import OrderedDict, deque
-from collections.abc import Iterable
+from collections.abc import Sequence
 from itertools import pairwise
 
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.ids import Key
 
 KEYS_MAX = 65_536
-"""Some 10 MB for keys of the usual length."""
+"""The keys of a full generation, so at least this many are known. Both take some 14 MB for usual keys."""
 MARK_EVERY = 256
 """Changes between two marks. A client that goes on is asked about this many more keys than it missed."""
+MARKS_MAX = 1_024
+"""Few keys may change without end. Then old marks are thinned out, and old clients are asked about more."""
 
 
 class Recent:
@@ -25,32 +29,37 @@ class Recent:
     """
 
     def __init__(self, clock: NodeClock | None) -> None:
-        self._changes: OrderedDict[Key, int] = OrderedDict()
-        """The number of the last change of each key, in order."""
+        self._newer: dict[Key, int] = {}
+        """For each key the number of the first change of its last commit, in order."""
+        self._older: dict[Key, int] = {}
+        self._newer_from = 0
+        """The number of the first change of the newer generation."""
         self._count = 0
-        self._marks: deque[tuple[int, NodeClock]] = deque()
+        self._marks: list[tuple[int, NodeClock]] = []
         """(number, clock): what came with this change or a later one, the node had not seen before."""
         self.note((), clock)
 
-    def note(self, keys: Iterable[Key], before: NodeClock | None) -> None:
+    def note(self, keys: Sequence[Key], before: NodeClock | None) -> None:
         """``keys`` changed in a commit. ``before`` is the clock of the node until then."""
-        is_due = not self._marks or self._count - self._marks[-1][0] >= MARK_EVERY
+        if len(self._newer) >= KEYS_MAX:
+            self._marks = [mark for mark in self._marks if mark[0] >= self._newer_from]
+            self._older, self._newer, self._newer_from = self._newer, {}, self._count
+        marks, newer, count = self._marks, self._newer, self._count
+        is_due = not marks or count - marks[-1][0] >= MARK_EVERY or marks[-1][0] < self._newer_from
         if before is not None and is_due:
-            self._marks.append((self._count, before))
-        changes = self._changes
+            if len(marks) >= MARKS_MAX:
+                del marks[1 : MARKS_MAX // 2 : 2]
+            marks.append((count, before))
         for key in keys:
-            changes[key] = self._count
-            changes.move_to_end(key)
-            self._count += 1
-        while len(changes) > KEYS_MAX:
-            _, dropped = changes.popitem(last=False)
-            while self._marks and self._marks[0][0] <= dropped:
-                self._marks.popleft()
+            if key in newer:
+                del newer[key]
+            newer[key] = count
+        self._count += len(keys)
 
     def check_invariants(self) -> None:
-        numbers = [*self._changes.values(), self._count]
-        assert all(one < two for one, two in pairwise(numbers)), "the changes are not in order"
-        assert len(self._changes) <= KEYS_MAX
+        numbers = [*self._older.values(), self._newer_from, *self._newer.values(), self._count]
+        assert numbers == sorted(numbers), "the changes are not in order"
+        assert len(self._marks) <= MARKS_MAX
         clocks = [clock for _, clock in self._marks]
         assert all(two.includes(one) for one, two in pairwise(clocks)), "the marks are not in order"
 
@@ -60,9 +69,10 @@ class Recent:
         if not after:
             return None
         first = self._marks[after - 1][0]
-        found = []
-        for key in reversed(self._changes):
-            if self._changes[key] < first:
-                break
-            found.append(key)
-        return found[::-1]
+        found: dict[Key, None] = {}
+        for changes in (self._newer, self._older):
+            for key, number in reversed(changes.items()):
+                if number < first:
+                    break
+                found[key] = None
+        return list(reversed(found))

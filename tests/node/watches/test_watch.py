@@ -15,7 +15,7 @@ from kvgossip.model.tokens.seen import Seen, decode_token, encode_token
 from kvgossip.model.value import Value
 from kvgossip.node.watches import recent
 from kvgossip.node.watches import watch as watching
-from kvgossip.node.watches.recent import KEYS_MAX, MARK_EVERY, Recent
+from kvgossip.node.watches.recent import KEYS_MAX, MARK_EVERY, MARKS_MAX, Recent
 from kvgossip.node.watches.watch import Step, Target, Watch
 from kvgossip.node.writing.changes import Write
 from kvgossip.wire import messages as m
@@ -350,17 +350,56 @@ def test_a_token_survives_its_way():
 def test_the_last_changes_are_known_until_there_are_too_many():
     recent, clock = Recent(NodeClock()), NodeClock()
     clocks = []
-    for number in range(1, KEYS_MAX + 2 * MARK_EVERY):
+    end = 2 * KEYS_MAX + 2 * MARK_EVERY
+    for number in range(1, end):
         clocks.append(clock)
         recent.note([kv(f"{number}")], clock)
         clock = clock.with_dots([Dot(ReplicaId(1), number)])
     assert recent.since(clocks[0]) is None
     found = recent.since(clocks[-100])
     assert found is not None
-    assert found[-100:] == [
-        kv(f"{number}") for number in range(KEYS_MAX + 2 * MARK_EVERY - 100, KEYS_MAX + 2 * MARK_EVERY)
-    ]
+    assert found[-100:] == [kv(f"{number}") for number in range(end - 100, end)]
     assert len(found) <= 100 + MARK_EVERY
+    found = recent.since(clocks[-KEYS_MAX])
+    assert found is not None
+    assert found[-KEYS_MAX:] == [kv(f"{number}") for number in range(end - KEYS_MAX, end)]
+    recent.check_invariants()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_last_changes_have_each_key_once_and_in_order(monkeypatch: pytest.MonkeyPatch, seed: int):
+    for name, limit in (("KEYS_MAX", 12), ("MARK_EVERY", 2), ("MARKS_MAX", 8)):
+        monkeypatch.setattr(f"kvgossip.node.watches.recent.{name}", limit)
+    rng, recent, clock = Random(seed), Recent(NodeClock()), NodeClock()
+    keys = [kv(f"{number}") for number in range(rng.choice((6, 14, 60)))]
+    missed: list[tuple[NodeClock, dict[Key, None]]] = []
+    for number in range(1, 80):
+        missed.append((clock, {}))
+        changed = rng.sample(keys, rng.randrange(4))
+        recent.note(changed, clock)
+        recent.check_invariants()
+        clock = clock.with_dots([Dot(ReplicaId(1), number)])
+        for seen, since in missed:
+            for key in changed:
+                since[key] = since.pop(key, None)
+            found = recent.since(seen)
+            if found is None:
+                assert len(since) >= 12 - 3, "only the commit of the last mark may be too early"
+            else:
+                assert len(set(found)) == len(found)
+                assert found[len(found) - len(since) :] == list(since)
+
+
+def test_one_key_that_changes_for_ever_takes_no_more_and_more_memory():
+    recent, clock = Recent(NodeClock()), NodeClock()
+    recent.note([kv("early")], clock)
+    for number in range(1, 3 * MARKS_MAX):
+        clock = clock.with_dots([Dot(ReplicaId(1), number)])
+        for _ in range(MARK_EVERY):
+            recent.note([kv("heartbeat")], clock)
+    assert len(recent._marks) <= MARKS_MAX
+    assert recent.since(NodeClock()) == [kv("early"), kv("heartbeat")]
+    assert recent.since(clock) == [kv("heartbeat")]
 
 
 def test_what_was_shown_after_the_last_mark_does_not_go_back_at_another_node():
