@@ -36,7 +36,7 @@ from kvgossip.model.plain_encoding import (
     require_format,
 )
 from kvgossip.model.runs import Runs
-from kvgossip.model.stamp import STAMP_ZERO, Stamp
+from kvgossip.model.stamp import Stamp
 from kvgossip.model.tallies.counted import CountedEntry, Plain
 from kvgossip.model.tallies.counted_encoding import (
     COUNTED_FORMAT,
@@ -51,6 +51,7 @@ CLOCK_FORMAT = 1
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 _COUNTED = bytes([COUNTED_FORMAT])
+_NO_STAMP = bytes(8)
 _RANGE = struct.Struct(">QQ")
 _REPLICA_RANGES = struct.Struct(">QH")
 _U32 = struct.Struct(">I")
@@ -87,9 +88,14 @@ def peek_stamp(key: Key, data: bytes) -> Stamp:
 
     ``data`` is canonical, so there is nothing to check.
     """
+    return Stamp(int.from_bytes(peek_stamp_bytes(key, data)))
+
+
+def peek_stamp_bytes(key: Key, data: bytes) -> bytes:
+    """The eight bytes of what ``peek_stamp`` returns, big-endian."""
     if key[0] != _KV or data[:1] == _COUNTED:
-        return STAMP_ZERO
-    return Stamp(int.from_bytes(data[2:10], "big"))
+        return _NO_STAMP
+    return data[2:10].rjust(8, b"\0")
 
 
 def encode_clock(clock: NodeClock) -> bytes:

@@ -73,7 +73,6 @@ class Mend(NamedTuple):
 
 _Placed = tuple[int, int, int]
 """A hash, and what is added there to the sum and to the row count."""
-_new = tuple.__new__
 
 ReadDigests = Callable[[int, int], Iterable[tuple[int, int]]]
 """(hash, digest) of all published rows with first <= hash <= last, in any order."""
@@ -89,7 +88,9 @@ class MerkleTree:
         self._header = TreeHeader(self._seed_check, TOP_BITS, 0, 0, 0)
         self._shallow = Leaves(1 << TOP_BITS)
         self._deep = Leaves(0)
-        self._tops = [EMPTY] * (1 << TOP_BITS)
+        self._top_sums = [0] * (1 << TOP_BITS)
+        """Not reduced: that is left to whoever asks."""
+        self._top_counts = [0] * (1 << TOP_BITS)
 
     @staticmethod
     def load(
@@ -104,8 +105,9 @@ class MerkleTree:
         tree._adopt(header)
         if not all(tree._put(record, data) for record, data in found.items()):
             return None
-        tree._tops = [tree._leaf_sum(prefix, TOP_BITS) for prefix in range(1 << TOP_BITS)]
-        return tree if _total(tree._tops) == tree.root else None
+        for prefix in range(1 << TOP_BITS):
+            tree._top_sums[prefix], tree._top_counts[prefix] = tree._leaf_sum(prefix, TOP_BITS)
+        return tree if tree._inner(0, 0) == tree.root else None
 
     # -- queries
 
@@ -138,7 +140,11 @@ class MerkleTree:
         first = prefix << child_bits - bits
         end = prefix + 1 << child_bits - bits
         if child_bits == TOP_BITS:
-            return self._tops[first:end]
+            tops = zip(self._top_sums[first:end], self._top_counts[first:end], strict=True)
+            return [
+                Fingerprint(digests & DIGEST_MASK, rows) if rows or digests else EMPTY
+                for digests, rows in tops
+            ]
         if self.is_summed(end - 1, child_bits):  # leaves are split in order, so all children are
             return [self._inner(child, child_bits) for child in range(first, end)]
         sums = [0] * (end - first)
@@ -180,7 +186,7 @@ class MerkleTree:
         header = self._header
         split_count = header.split_count
         shift = HASH_BITS - header.depth
-        deltas = list(map(_delta_of, changes))
+        deltas = _sum_neighbours(changes, header.depth + 1)
         shallow: list[Delta] = []
         deep: list[Delta] = []
         total, row_count = header.sum, header.row_count
@@ -214,11 +220,11 @@ class MerkleTree:
         if header.depth > self._header.depth:
             self._shallow, self._deep = self._deep, Leaves(0)
         self._header = header
-        tops = self._tops
-        for hash_, sum_delta, row_delta in chain(map(_delta_of, changes), mends):
+        sums, counts = self._top_sums, self._top_counts
+        for hash_, digests, rows in chain(_sum_neighbours(changes, TOP_BITS), mends):
             top = hash_ >> HASH_BITS - TOP_BITS
-            digests, rows = tops[top]
-            tops[top] = _new(Fingerprint, ((digests + sum_delta) & DIGEST_MASK, rows + row_delta))
+            sums[top] += digests
+            counts[top] += rows
 
     # -- checks
 
@@ -235,8 +241,9 @@ class MerkleTree:
                 deep.add(hash_ >> HASH_BITS - header.depth - 1, digest)
         assert shallow.equals(self._shallow, header.split_count), "a leaf differs from its rows"
         assert deep.equals(self._deep, 0), "a leaf differs from its rows"
-        assert self._tops == [self._leaf_sum(prefix, TOP_BITS) for prefix in range(1 << TOP_BITS)]
-        assert _total(self._tops) == self.root, "the root is not the sum of the leaves"
+        tops = self.children(0, 0, TOP_BITS)
+        assert tops == [self._leaf_sum(prefix, TOP_BITS) for prefix in range(1 << TOP_BITS)]
+        assert self._inner(0, 0) == self.root, "the root is not the sum of the leaves"
 
     # -- private
 
@@ -254,7 +261,8 @@ class MerkleTree:
 
     def _inner(self, prefix: int, bits: int) -> Fingerprint:
         if bits <= TOP_BITS:
-            return _total(self._tops[prefix << TOP_BITS - bits : prefix + 1 << TOP_BITS - bits])
+            first, end = prefix << TOP_BITS - bits, prefix + 1 << TOP_BITS - bits
+            return Fingerprint(sum(self._top_sums[first:end]) & DIGEST_MASK, sum(self._top_counts[first:end]))
         return self._leaf_sum(prefix, bits)
 
     def _leaf_sum(self, prefix: int, bits: int) -> Fingerprint:
@@ -315,16 +323,23 @@ def hash_range(prefix: int, bits: int) -> tuple[int, int]:
     return first, first + (1 << HASH_BITS - bits) - 1
 
 
-def _delta_of(change: PlacedChange) -> _Placed:
-    digest, old_digest = change.digest, change.old_digest
-    if old_digest is None:
-        return (change.hash, 0, 0) if digest is None else (change.hash, digest, 1)
-    return (change.hash, -old_digest, -1) if digest is None else (change.hash, digest - old_digest, 0)
-
-
-def _total(fingerprints: Iterable[Fingerprint]) -> Fingerprint:
-    digests = rows = 0
-    for fingerprint in fingerprints:
-        digests += fingerprint.sum
-        rows += fingerprint.row_count
-    return Fingerprint(digests & DIGEST_MASK, rows)
+def _sum_neighbours(changes: Iterable[PlacedChange], bits: int) -> list[_Placed]:
+    """What ``changes`` add to the tree. Those that follow each other in one range of ``bits`` bits are added
+    up, because an exchange brings rows in order of hash."""
+    found: list[_Placed] = []
+    shift = HASH_BITS - bits
+    prefix = -1
+    first = digests = rows = 0
+    for change in changes:
+        hash_, digest, old_digest = change.hash, change.digest, change.old_digest
+        if (own := hash_ >> shift) != prefix:
+            found.append((first, digests, rows))
+            prefix, first, digests, rows = own, hash_, 0, 0
+        if digest is not None:
+            digests += digest
+            rows += 1
+        if old_digest is not None:
+            digests -= old_digest
+            rows -= 1
+    found.append((first, digests, rows))
+    return found[1:]  # the first one is from before the first change

@@ -301,12 +301,13 @@ class Staging:
 
         None, and nothing is staged, for any other entry, and if its key is staged or not among the ``marks``.
         """
-        (key, data), (_, stamp, value, touch), staged = carried, entry, self._gathering
-        if value is None or touch is not None or key[0] != _KV or key in staged.rows:
+        key, value, staged = carried.key, entry.value, self._gathering
+        if value is None or entry.touch is not None or key[0] != _KV or key in staged.rows:
             return None
         mark = marks.get(key, _UNREAD)
-        if mark is not None and not 0 < mark.stamp < stamp:
+        if mark is not None and not 0 < mark.stamp < entry.stamp:
             return None
+        data = carried.data
         digest = entry_digest(self.seed, key, data)
         staged.rows[key] = StagedRow(entry, data, digest, value.expires_ms, mark, source, False)
         staged.bytes_count += len(data)
@@ -514,9 +515,13 @@ def _changes_of(rows: Mapping[Key, StagedRow], seed: int) -> list[RowChange]:
     changes = []
     for key, row in rows.items():
         old, data = row.old, row.data
-        if old is None and data is None:
+        if old is not None:
+            old_digest, old_due = old.digest, old.due
+        elif data is not None:
+            old_digest, old_due = None, NEVER
+        else:
             continue  # made and removed before anything of it was written
-        old_digest, _, old_due = old or (None, None, NEVER)
-        change = key, key_hash(seed, key), row.digest, data, old_digest, row.due, old_due, row.keeps_data
-        changes.append(_new(RowChange, (*change, row.old_size)))
+        hash_ = key_hash(seed, key)
+        change = key, hash_, row.digest, data, old_digest, row.due, old_due, row.keeps_data, row.old_size
+        changes.append(_new(RowChange, change))
     return changes

@@ -29,6 +29,7 @@ from kvgossip.protocol.exchanges.ranges import (
     pack_ranges,
     unpack_pairs,
 )
+from kvgossip.protocol.missed import bytes_of
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.base import HashRow, Store, TreePlace
 from kvgossip.wire.messages import (
@@ -94,10 +95,25 @@ class _Parcel:
         elif item is not None:
             self.offers.append(item)
 
+    def add_until_full(self, items: list[Carried | Offer | None]) -> int:
+        """Returns how many were added."""
+        carried = [item for item in items if isinstance(item, Carried)]
+        size = self.size + bytes_of(carried)
+        has_room = len(self.entries) + len(items) <= self.tuning.batch_rows_max and not self.is_full
+        if has_room and len(carried) == len(items) and size < self.tuning.batch_bytes_max:  # nearly always
+            self.entries += carried
+            self.size = size
+            return len(items)
+        for count, item in enumerate(items):
+            if self.is_full:
+                return count
+            self.add(item)
+        return len(items)
+
     def add_all(self, items: list[Carried | Offer | None]) -> bool:
         """False, and nothing is added, if they would not fit one batch together."""
         carried = [item for item in items if isinstance(item, Carried)]
-        size = sum(len(item.key) + len(item.data) for item in carried)
+        size = bytes_of(carried)
         offers_count = sum(isinstance(item, Offer) for item in items)
         if self.size + size > self.tuning.batch_bytes_max or len(self.offers) + offers_count > OFFERS_MAX:
             return False
@@ -330,13 +346,14 @@ class ExchangeAnswers:
         for index, (first, last) in enumerate(ranges):
             at = first
             while True:
-                rows = self._store.scan_hashes(at, last, rows_max=self._tuning.batch_rows_max, after=after)
+                rows_max = self._tuning.batch_rows_max + 1 - len(parcel.entries)  # one more shows a rest
+                rows = self._store.scan_hashes(at, last, rows_max=rows_max, after=after)
                 added_count = self._fill(parcel, rows)
                 if added_count:
                     at, after = rows[added_count - 1].hash, rows[added_count - 1].key
                 if added_count < len(rows):
                     return self._fetched(request, parcel, index, at, after)
-                if len(rows) < self._tuning.batch_rows_max:
+                if len(rows) < rows_max:
                     break
             after = None
             if parcel.is_full and index + 1 < len(ranges):
@@ -350,11 +367,8 @@ class ExchangeAnswers:
         """
         added_count, together = 0, READ_FIRST
         while added_count < len(rows) and not parcel.is_full:
-            for item in self._load([row.key for row in rows[added_count : added_count + together]]):
-                if parcel.is_full:
-                    break
-                parcel.add(item)
-                added_count += 1
+            end = added_count + min(together, self._tuning.batch_rows_max - len(parcel.entries))
+            added_count += parcel.add_until_full(self._load([row.key for row in rows[added_count:end]]))
             together *= 2
         return added_count
 

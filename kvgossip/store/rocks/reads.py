@@ -13,8 +13,8 @@ There is no such bound for the way back, on which each deleted row takes 1.2 µs
 looks for the row at which it ends.
 
 For a missing key and for a corrupt block a snapshot raises the same class; only the message differs. An
-iterator that meets a corrupt block just ends, so every scan asks for its status. Iterators are dropped before
-anything is raised: see ``Database``.
+iterator that meets a corrupt block just ends, so every scan asks for its status. At its end its key is None.
+Iterators are dropped before anything is raised: see ``Database``.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,7 +28,15 @@ from kvgossip.model.ids import Key
 from kvgossip.store.base import Batch, HashRow, Mark, Row, TreePlace
 from kvgossip.store.rocks.errors import unreadable
 from kvgossip.store.rocks.opening import Database
-from kvgossip.store.rocks.records import DIGEST_BYTES, HASH_BYTES, Family, decode_mark, due_name, place_name
+from kvgossip.store.rocks.records import (
+    DIGEST_BYTES,
+    HASH_BYTES,
+    MARK,
+    Family,
+    decode_mark,
+    due_name,
+    place_name,
+)
 
 _new = tuple.__new__
 
@@ -212,14 +220,14 @@ def scan_ranges(view: View, bounds: Sequence[tuple[int, int]], *, rows_max: int)
 
 
 def _take_hashes(rows: RdictIter, last: int, rows_max: int, found: list[HashRow]) -> None:
-    end = last.to_bytes(HASH_BYTES, "big")
-    while len(found) < rows_max and rows.valid():
+    end, from_bytes = _behind(last.to_bytes(HASH_BYTES)), int.from_bytes
+    for _ in range(rows_max - len(found)):
         place = rows.key()
-        hash_ = place[:HASH_BYTES]
-        if hash_ > end:
+        if place is None or place >= end:
             break
-        digest, stamp, _ = decode_mark(rows.value())
-        found.append(_new(HashRow, (int.from_bytes(hash_, "big"), place[HASH_BYTES:], digest, stamp)))
+        digest, stamp = MARK.unpack_from(rows.value())
+        row = from_bytes(place[:HASH_BYTES]), place[HASH_BYTES:], from_bytes(digest), stamp
+        found.append(_new(HashRow, row))
         rows.next()
 
 
@@ -252,24 +260,20 @@ def scan_dues(
 
 
 def read_digests(view: View, first: int, last: int) -> list[tuple[int, int]]:
-    """(hash, digest) of all rows with first <= hash <= last. Costs 0.3 µs a row."""
+    """(hash, digest) of all rows with first <= hash <= last."""
     found: list[tuple[int, int]] = []
-    start, end = first.to_bytes(HASH_BYTES, "big"), last.to_bytes(HASH_BYTES, "big")
+    start, end, from_bytes = first.to_bytes(HASH_BYTES), _behind(last.to_bytes(HASH_BYTES)), int.from_bytes
 
     def take(rows: RdictIter) -> None:
         rows.seek(start)
-        while rows.valid():
-            hash_ = rows.key()[:HASH_BYTES]
-            if hash_ > end:
-                break
-            digest = int.from_bytes(rows.value()[:DIGEST_BYTES], "big")
-            found.append((int.from_bytes(hash_, "big"), digest))
+        while (place := rows.key()) is not None and place < end:
+            found.append((from_bytes(place[:HASH_BYTES]), from_bytes(rows.value()[:DIGEST_BYTES])))
             rows.next()
 
     _walk(
         view,
         Family.HASHES,
-        _behind(last.to_bytes(HASH_BYTES, "big")),
+        end,
         take,
         lambda: f"with the hash {found[-1][0] if found else first:#x} or above",
     )

@@ -15,8 +15,7 @@ from struct import Struct
 from rocksdict import ColumnFamily, WriteBatch
 
 from kvgossip.model.due import NEVER
-from kvgossip.model.encoding import peek_stamp
-from kvgossip.model.ids import Key
+from kvgossip.model.encoding import peek_stamp_bytes
 from kvgossip.store.base import Batch, Mark, RowChange, TreePlace
 from kvgossip.store.leaves import HEADER
 
@@ -35,9 +34,9 @@ TOMBSTONES_NAME = b"stombstones"
 
 HASH_BYTES = 8
 DIGEST_BYTES = 16
-_STAMP_BYTES = 8
-_MARK = Struct(">QQQ")
-_MARK_WITH_DUE = Struct(">QQQQ")
+MARK = Struct(">16sQ")
+"""Digest and stamp. A due may follow."""
+_MARK_WITH_DUE = Struct(">16sQQ")
 _COUNT = Struct(">Q")
 _new = tuple.__new__
 DUE_PREFIX = b"d"
@@ -85,23 +84,20 @@ def decode_count(data: bytes | None) -> int:
     return count
 
 
-def encode_mark(key: Key, data: bytes, digest: int, due: int) -> bytes:
-    mark = digest.to_bytes(DIGEST_BYTES, "big") + peek_stamp(key, data).to_bytes(_STAMP_BYTES, "big")
-    return mark + due.to_bytes(8, "big") if due else mark
-
-
 def decode_mark(data: bytes) -> Mark:
-    if len(data) == _MARK.size:
-        high, low, stamp = _MARK.unpack(data)
-        return _new(Mark, (high << 64 | low, stamp, NEVER))
-    high, low, stamp, due = _MARK_WITH_DUE.unpack(data)
-    return Mark(high << 64 | low, stamp, due)
+    if len(data) == MARK.size:
+        digest, stamp = MARK.unpack(data)
+        return _new(Mark, (int.from_bytes(digest), stamp, NEVER))
+    digest, stamp, due = _MARK_WITH_DUE.unpack(data)
+    return _new(Mark, (int.from_bytes(digest), stamp, due))
 
 
 def batch_bytes_max(batch: Batch) -> int:
     """An upper limit of the bytes by which ``batch`` makes the log grow."""
     meta_bytes = sum(len(data) for data in batch.meta.values() if data is not None)
-    data_bytes = sum([len(change.data) for change in batch.changes if change.data and not change.keeps_data])
+    data_bytes = sum(
+        [len(data) for change in batch.changes if (data := change.data) and not change.keeps_data]
+    )
     return meta_bytes + data_bytes + ROW_BYTES_MAX * len(batch.changes)
 
 
@@ -113,10 +109,10 @@ def encode_batch(
     entries, meta = handles[Family.ENTRIES], handles[Family.META]
     records = encode_places(batch.changes, batch.leaves, handles)
     for change in batch.changes:
-        if change.data is None:
+        if (data := change.data) is None:
             records.delete(change.key, entries)
         elif not change.keeps_data:
-            records.put(change.key, change.data, entries)
+            records.put(change.key, data, entries)
     if format_ != (after := format_after(format_, batch.meta)):
         records.put(FORMAT_NAME, after, meta)
     records.put(TOMBSTONES_NAME, encode_count(batch.tombstone_count), meta)
@@ -139,7 +135,8 @@ def encode_places(changes: Iterable[RowChange], leaves: Mapping[int, bytes], han
         if data is None or digest is None:
             records.delete(place, hashes)
         else:
-            records.put(place, encode_mark(key, data, digest, due), hashes)
+            mark = digest.to_bytes(DIGEST_BYTES) + peek_stamp_bytes(key, data)
+            records.put(place, mark + due.to_bytes(8) if due else mark, hashes)
         if old_due != due:
             if old_due:
                 records.delete(due_name(old_due, key), meta)
