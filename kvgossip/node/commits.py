@@ -41,9 +41,9 @@ class Commits:
         staged = self._staging.finish_commit(batch)
         self._report_lags(staged, now)
         self._spreading.handle_written(staged.rows, now.monotonic_ms)
-        if self._machines.profile.announces_visible:
-            for key, row in staged.rows.items():
-                self._journal.notify(Visible(key, () if row.entry is None else row.entry.dots()))
+        if self._machines.profile.announces_visible and staged.rows:
+            dots = {key: () if row.entry is None else row.entry.dots() for key, row in staged.rows.items()}
+            self._journal.notify(Visible(dots))
         if self._machines.profile.announces_arrivals:
             self._report_arrivals(staged)
         self.answer(staged, now.monotonic_ms)

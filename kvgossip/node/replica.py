@@ -502,9 +502,12 @@ class Replica:
 
     # -- outputs
 
-    def take_effects(self) -> list[Effect]:
-        """Everything to be done since the last call, in order."""
-        batch = None if self._admission.is_closed else self._staging.begin_commit()
+    def take_effects(self, *, may_commit: bool = True) -> list[Effect]:
+        """Everything to be done since the last call, in order.
+
+        Without ``may_commit`` the next batch goes on gathering, until a call with it.
+        """
+        batch = self._staging.begin_commit() if may_commit and not self._admission.is_closed else None
         if batch is not None:
             self._journal.add(Commit(batch))
         return self._journal.take()

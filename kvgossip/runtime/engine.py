@@ -3,7 +3,8 @@
 Everything but ``store.write`` happens on one event loop. Inputs only note that a *pump* is due; it runs once
 in the next turn of the loop, takes all effects, performs them, and sets the one timer. So the writes of one
 turn share a commit. They are also staged together, when the turn is over, which costs a third less. If very
-many come at once, some wait here, because all writes of one commit end in one step.
+many come at once, some wait here, because all writes of one commit end in one step. A busy node lets the
+writes of several turns share a commit (``commit_delay.py``).
 
 A failure inside one input or effect ends there: it is written to the log and counted, and the next is served.
 """
@@ -13,6 +14,7 @@ import time
 import traceback
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import ParamSpec
 
 from kvgossip.errors import KvGossipError, StoreError
@@ -40,6 +42,7 @@ from kvgossip.node.vital_signs import Vitals
 from kvgossip.node.watches.watch import Target, Watch
 from kvgossip.node.writing.changes import Change, Condition, Write
 from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.commit_delay import CommitDelay
 from kvgossip.runtime.disk_writer import StoreWriter
 from kvgossip.runtime.laboratory import Laboratory
 from kvgossip.runtime.links.transport import Transport
@@ -116,7 +119,10 @@ class Engine:
         self._gathered_bytes_max = gathered_bytes_max
         self._waiting: dict[Ticket, Reply] = {}
         self._writes_waiting = 0
+        self._uncommitted_count = 0
+        """Writes that were staged since the last commit began."""
         self._commits_in_flight = 0
+        self._delay = CommitDelay()
         self._at_rest: list[Callable[[], None]] = []
         """What to call as soon as no commit is in flight."""
         self._has_commit_failed = False
@@ -230,6 +236,7 @@ class Engine:
     # -- inputs: the world. None of them raises.
 
     def receive(self, sender: Address, data: bytes) -> None:
+        self._delay.note_input()
         self._feed(self._replica.receive, sender, data, read_now())
 
     def handle_advertised(self, dialled: Address, advertised: Address) -> None:
@@ -273,6 +280,7 @@ class Engine:
         self._has_commit_failed = error is not None
         if error is None:
             self._feed(self._replica.handle_committed, batch, read_now())
+            self._delay.handle_committed(len(batch.changes), time.monotonic())
         else:
             self._feed(self._replica.handle_commit_failed, batch, error, read_now())
         self._note_disk()
@@ -358,6 +366,7 @@ class Engine:
                     self._note_internal_error()
 
         self._writes_waiting += len(writes)
+        self._uncommitted_count += len(writes)
         try:
             ticket = self._replica.write(writes, read_now())
         except Exception as error:
@@ -380,8 +389,12 @@ class Engine:
             return
         if self._gathered:
             self._stage_gathered()
+            self._delay.note_input()
+        may_commit = self._delay.is_over(self._uncommitted_count, time.monotonic())
+        if not may_commit:
+            self._want_pump()
         try:
-            effects = self._replica.take_effects()
+            effects = self._replica.take_effects(may_commit=may_commit)
             self._set_timer()
         except Exception:
             self._note_internal_error()
@@ -407,13 +420,14 @@ class Engine:
                     reply(result)
             case Commit(batch):
                 self._commits_in_flight += 1
+                self._uncommitted_count = 0
                 if self._has_commit_failed:
                     self._loop.call_later(COMMIT_RETRY_S, self._writer.submit, batch)
                 else:
                     self._writer.submit(batch)
             case Notify(Visible(dots=dots)):
                 if self._trace is not None:
-                    self._trace.note_visible(dots)
+                    self._trace.note_visible(chain.from_iterable(dots.values()))
             case Notify(Replicated(lags_ms)):
                 for lag_ms, count in Counter(lags_ms).items():
                     self._replication_lag.observe(lag_ms / 1_000, count)

@@ -19,6 +19,7 @@ from kvgossip.node.contract.effects import Effect, Now
 from kvgossip.node.contract.results import Outcomes, Refusal, Refused, Result, Written
 from kvgossip.node.replica import Replica
 from kvgossip.node.writing.changes import Write
+from kvgossip.runtime import commit_delay
 from kvgossip.runtime import engine as engine_module
 from kvgossip.runtime.engine import HELD_S, WRITES_WAITING_MAX, Engine
 from kvgossip.runtime.loop import run
@@ -40,7 +41,7 @@ class Listener:
     def next_deadline_ms(self) -> int | None:
         return None if "timer" in self.heard else self._due_ms
 
-    def take_effects(self) -> list[Effect]:
+    def take_effects(self, *, may_commit: bool) -> list[Effect]:
         return []
 
     def receive(self, sender: Address, data: bytes, now: Now) -> None:
@@ -125,6 +126,47 @@ def test_writes_of_one_turn_share_a_commit(monkeypatch: pytest.MonkeyPatch) -> N
             await asyncio.gather(*(node.write(f"k{number}", "v") for number in range(200)))
             assert sum(sizes) == 200
             assert len(sizes) <= 3
+
+    run(main())
+
+
+@pytest.mark.parametrize("run", [run, asyncio.run])
+def test_clients_that_write_again_at_once_do_not_take_turns_on_the_disk(
+    monkeypatch: pytest.MonkeyPatch, run: Callable[[Coroutine[None, None, None]], None]
+) -> None:
+    """Ten clients begin while the commit of ten others is in flight. From then on all share each commit."""
+    monkeypatch.setattr(commit_delay, "DELAY_S_MAX", 60.0)  # a busy machine must not end the wait
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            node = Loopback("alone")
+            await started(stack, node)
+            sizes = commit_sizes(node, monkeypatch)
+            write, gate = node._store.write, threading.Event()
+            monkeypatch.setattr(node._store, "write", lambda batch: gate.wait(60) and write(batch))
+            engine, told = node._running(), []
+
+            def put(key: str, count: int) -> None:
+                def reply(result: Result | KvGossipError) -> None:
+                    told.append(result)
+                    if count > 1:
+                        put(key, count - 1)
+
+                node.begin_put(kv(key), Value(b"v"), reply)
+
+            gate.set()
+            await until(lambda: engine.is_quiet)
+            gate.clear()
+            for number in range(10):
+                put(f"first {number}", 6)
+            await until(lambda: engine._commits_in_flight > 0)
+            for number in range(10):
+                put(f"later {number}", 5)
+            gate.set()
+            await until(lambda: len(told) == 110)
+            assert all(isinstance(result, Written) for result in told)
+            rows = [size for size in sizes if size]
+            assert rows == [10, 20, 20, 20, 20, 20]
 
     run(main())
 

@@ -1,5 +1,6 @@
 """The seam between a replica and its world: the time goes in with every input, and effects come out."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
@@ -54,10 +55,9 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Visible:
-    """A read now shows these dots of a key; for traces and watches."""
+    """A commit has ended, and a read of each key now shows these dots; for traces."""
 
-    key: Key
-    dots: tuple[Dot, ...]
+    dots: Mapping[Key, tuple[Dot, ...]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ class NodeProfile:
     place: str = ""
     """Where the data directory lies, as exactly as possible: a copy lies elsewhere. Empty: at ``peer``."""
     announces_visible: bool = False
-    """Notify ``Visible`` for every row that a commit shows; for traces."""
+    """Notify ``Visible`` with the rows that a commit shows; for traces."""
     announces_arrivals: bool = False
     """Notify ``Arrived`` for all that is news here, with its way; for the laboratory."""
 

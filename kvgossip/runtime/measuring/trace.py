@@ -5,7 +5,7 @@ several nodes there can be compared.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic_ns
@@ -22,9 +22,9 @@ class ReadableTrace:
         """Raises ``OSError``."""
         self._file = path.open("a", buffering=1 << 16, encoding="ascii")
 
-    def note_visible(self, dots: Sequence[Dot]) -> None:
-        now_ns = monotonic_ns()
-        self._file.writelines(f"{dot} {now_ns}\n" for dot in dots)
+    def note_visible(self, dots: Iterable[Dot]) -> None:
+        end = f" {monotonic_ns()}\n"
+        self._file.write("".join([str(dot) + end for dot in dots]))
 
     async def keep_flushed(self) -> None:
         """Write what was noted, every second. Never returns."""

@@ -10,6 +10,7 @@ from functools import partial
 
 from kvgossip.errors import StoreError
 from kvgossip.model.clock import NodeClock
+from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import decode_clock
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.contract.effects import Commit, Done, Event, Notify, Now, Send, Visible
@@ -174,7 +175,8 @@ class Cluster:
                 case Done():
                     self.requests.answer(node, effect)
                 case Notify(Visible() as visible):
-                    self._show(node, replica, visible)
+                    for key, dots in visible.dots.items():
+                        self._show(node, replica, key, dots)
                 case Notify(Event() as event):
                     self._take_event(node, event)
         if node.is_waiting is not replica.is_catching_up:
@@ -212,11 +214,11 @@ class Cluster:
             self.note(node, f"join {address}")
             self.scheduler.after(0, partial(self.feed, node, lambda replica, now: replica.join(address, now)))
 
-    def _show(self, node: SimNode, replica: Replica, visible: Visible) -> None:
-        self.note(node, f"shows {visible.key!r} {' '.join(map(str, visible.dots))}")
-        entry = None if is_tallied(visible.key) else replica.get(visible.key)
-        for checker in self.checkers if not is_tallied(visible.key) else ():
-            checker.on_read(node.name, visible.key, None if entry is None else as_register(entry))
+    def _show(self, node: SimNode, replica: Replica, key: Key, dots: tuple[Dot, ...]) -> None:
+        self.note(node, f"shows {key!r} {' '.join(map(str, dots))}")
+        entry = None if is_tallied(key) else replica.get(key)
+        for checker in self.checkers if not is_tallied(key) else ():
+            checker.on_read(node.name, key, None if entry is None else as_register(entry))
 
     def _commit(self, node: SimNode, batch: Batch) -> None:
         self.note(node, f"commit {len(batch.changes)} rows")
