@@ -35,6 +35,20 @@ def test_the_tree_equals_a_recount_while_it_grows(store: Store, rng_seed: int) -
     assert store.tree.leaf_count > 1_024
 
 
+@pytest.mark.parametrize("rows_per_leaf", [1, 32])
+def test_rows_that_come_in_order_of_hash_are_counted_in_their_own_leaves(
+    store: Store, monkeypatch: pytest.MonkeyPatch, rows_per_leaf: int
+) -> None:
+    """Neighbours are added up before they reach the tree, also in leaves that the same batch splits."""
+    monkeypatch.setattr(merkle, "ROWS_PER_LEAF", rows_per_leaf)
+    rng = Random(4)
+    for _ in range(6):
+        batch = random_batch(store, rng, row_count=700, name_count=2_000)
+        batch.changes.sort(key=lambda change: change.hash)
+        commit(store, batch)
+        store.check_invariants()
+
+
 @pytest.mark.usefixtures("small_leaves")
 def test_fingerprints_equal_a_naive_sum_at_all_depths(store: Store) -> None:
     rng = Random(1)

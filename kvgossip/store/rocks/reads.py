@@ -13,8 +13,8 @@ There is no such bound for the way back, on which each deleted row takes 1.2 µs
 looks for the row at which it ends.
 
 For a missing key and for a corrupt block a snapshot raises the same class; only the message differs. An
-iterator that meets a corrupt block just ends, so every scan asks for its status. At its end its key is None.
-Iterators are dropped before anything is raised: see ``Database``.
+iterator that meets a corrupt block just ends, so every scan asks for its status. At its end its key is None
+(``src/iter.rs`` of rocksdict). Iterators are dropped before anything is raised: see ``Database``.
 """
 
 from collections.abc import Callable, Sequence

@@ -6,6 +6,7 @@ from kvgossip.errors import CommitRefusedError, CorruptRowError, EncodingError, 
 from kvgossip.model.ids import Key
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.value import Value
+from kvgossip.node.contract.effects import Commit, Done
 from kvgossip.node.contract.results import Outcomes, Refusal, Refused, Ticket, Written
 from kvgossip.node.writing.changes import Condition, Write
 from tests.node.hand import Hand, kv, mv
@@ -110,3 +111,21 @@ def test_a_row_that_cannot_be_read_fails_its_own_write_and_read_alone() -> None:
     ]
     assert hand.bodies(kv("good")) == hand.bodies(kv("new")) == [b"2"]
     hand.replica.check_invariants()
+
+
+def test_a_commit_that_is_put_off_takes_later_writes_too_and_holds_back_no_answer() -> None:
+    hand = Hand()
+    first = begin(hand, Write(kv("first"), Value(b"1")))
+    second = begin(hand, Write(kv("second"), Value(b"1")))
+    batch = hand.commits.pop()
+    hand.store.write(batch)
+    hand.replica.handle_committed(batch, hand.now)
+    effects = hand.replica.take_effects(may_commit=False)
+    assert [effect.ticket for effect in effects if isinstance(effect, Done)] == [first]
+    assert not any(isinstance(effect, Commit) for effect in effects)
+    assert hand.replica.get(kv("second")) is None
+    hand.replica.check_invariants()
+    third = begin(hand, Write(kv("third"), Value(b"1")))
+    assert [change.key for change in hand.commits[0].changes] == [kv("second"), kv("third")]
+    hand.commit()
+    assert all(isinstance(outcomes(hand, ticket)[0], Written) for ticket in (second, third))
