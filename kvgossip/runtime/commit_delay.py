@@ -4,7 +4,7 @@ A commit costs as much processor time as dozens of writes, whatever it holds. Cl
 often write again at once. If the next commit begins before they have, they form two groups that take turns on
 the disk, and each write pays for twice as many commits. So after a commit of several rows, the next one waits
 as long as each turn of the event loop brings more. The loop never rests meanwhile: the first turn that brings
-nothing ends the wait. A single writer never waits.
+nothing ends the wait. After a commit of one row nothing waits.
 
 PostgreSQL has ``commit_delay`` and ``commit_siblings`` for the same purpose, but sleeps for a fixed time.
 """
