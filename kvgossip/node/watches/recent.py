@@ -15,7 +15,7 @@ from kvgossip.model.clock import NodeClock
 from kvgossip.model.ids import Key
 
 KEYS_MAX = 65_536
-"""The keys of a full generation, so at least this many are known. Both take some 14 MB for usual keys."""
+"""The keys of a full generation, so at least this many are known. Both take some 12 MB for usual keys."""
 MARK_EVERY = 256
 """Changes between two marks. A client that goes on is asked about this many more keys than it missed."""
 MARKS_MAX = 1_024
