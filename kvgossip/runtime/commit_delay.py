@@ -6,6 +6,9 @@ the disk, and each write pays for twice as many commits. So after a commit of se
 as long as each turn of the event loop brings more. The loop never rests meanwhile: the first turn that brings
 nothing ends the wait. After a commit of one row nothing waits.
 
+The writes are staged when the wait is over. That keeps its turns short, so clients that write at their own
+pace soon leave one empty.
+
 PostgreSQL has ``commit_delay`` and ``commit_siblings`` for the same purpose, but sleeps for a fixed time.
 """
 

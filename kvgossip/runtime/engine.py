@@ -114,7 +114,7 @@ class Engine:
         self._transport: Transport | None = None
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
         self._gathered: deque[tuple[Write | Sequence[Change], int | None, Reply, int]] = deque()
-        """Writes that are not staged yet: this turn of the loop is not over, or too many others wait."""
+        """Writes that are not staged yet: more may come with them, or too many others wait."""
         self._gathered_bytes = 0
         self._gathered_bytes_max = gathered_bytes_max
         self._waiting: dict[Ticket, Reply] = {}
@@ -329,6 +329,7 @@ class Engine:
             return
         self._gathered.append((asked, count, reply, size))
         self._gathered_bytes += size
+        self._delay.note_input()
         if not self._is_pump_due:
             self._want_pump()
 
@@ -387,12 +388,11 @@ class Engine:
         self._is_pump_due = False
         if self._is_stopped:
             return
-        if self._gathered:
-            self._stage_gathered()
-            self._delay.note_input()
-        may_commit = self._delay.is_over(self._uncommitted_count, time.monotonic())
+        may_commit = self._delay.is_over(self._uncommitted_count + len(self._gathered), time.monotonic())
         if not may_commit:
             self._want_pump()
+        elif self._gathered:
+            self._stage_gathered()
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
             self._set_timer()

@@ -171,6 +171,33 @@ def test_clients_that_write_again_at_once_do_not_take_turns_on_the_disk(
     run(main())
 
 
+def test_the_turns_of_a_wait_stage_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Or each would take so long that the next write has come, and a steady flow would wait for the limit."""
+    monkeypatch.setattr(commit_delay, "DELAY_S_MAX", 60.0)
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            node = Loopback("alone")
+            await started(stack, node)
+            await until(lambda: node._running().is_quiet)
+            write, staged, told = node.replica.write, [], []
+            monkeypatch.setattr(
+                node.replica, "write", lambda writes, now: staged.append(len(writes)) or write(writes, now)
+            )
+
+            def put_one_a_turn(count: int) -> None:
+                if count > 1:
+                    asyncio.get_running_loop().call_soon(put_one_a_turn, count - 1)
+                node.begin_put(kv(f"later {count}"), Value(b"v"), told.append)
+
+            first = [Write(kv(f"{number}"), Value(b"v")) for number in range(10)]
+            node.begin_writes(first, lambda _: put_one_a_turn(6))
+            await until(lambda: len(told) == 6)
+            assert staged == [10, 6]
+
+    run(main())
+
+
 def test_of_very_many_writes_some_wait_and_no_commit_takes_them_all(monkeypatch: pytest.MonkeyPatch) -> None:
     """Or the end of one commit holds the loop for as long as all of them take."""
 
