@@ -88,11 +88,11 @@ class Tuning:
     ``inline_bytes_max`` it may be at most half of ``FRAME_BYTES_MAX``.
     """
 
-    batch_rows_max: int = 128
+    batch_rows_max: int = 512
     """How many entries a batch has at most.
 
-    Higher: fewer messages for many small entries. But a node answers nothing while it merges a batch, and up
-    to ``exchange_requests_max`` of them may come together.
+    Higher: fewer messages and commits for many small entries. But a node answers nothing while it merges a
+    batch, and up to ``exchange_requests_max`` of them may come together.
     """
 
     inline_bytes_max: int = 64 << 10

@@ -463,7 +463,7 @@ def _draw_tuning(rng: Random) -> Tuning:
     return Tuning(
         own_fanout=rng.choice((1, 32)),
         batch_bytes_max=rng.choice((256 << 10, 1 << 10)),
-        batch_rows_max=rng.choice((128, 4)),
+        batch_rows_max=rng.choice((512, 4)),
         inline_bytes_max=(inline_bytes_max := rng.choice((64 << 10, 100))),
         rumor_inline_bytes_max=min(inline_bytes_max, 4 << 10),
         fanout=rng.choice((1, 2, 4)),
