@@ -40,6 +40,18 @@ class NodeClock:
             if not (runs := find(dot[0])) or dot[1] > runs[-1][1] or not holds(runs, dot[1])
         ]
 
+    def with_room_for(self, dots: list[Dot]) -> list[Dot]:
+        """``dots`` without those that lie between the last two ranges of a writer that has the most ranges.
+
+        They would be left out, like nearly all dots of a first copy. One that adjoins a range stays.
+        """
+        gaps = {
+            writer: range(runs[-2][1] + 2, runs[-1][0] - 1)
+            for writer in {dot[0] for dot in dots}
+            if len(runs := self.ranges.get(writer, ())) == CLOCK_RANGES_MAX
+        }
+        return [dot for dot in dots if dot[1] not in gaps.get(dot[0], ())] if gaps else dots
+
     def covers_all(self, dots: Iterable[Dot]) -> bool:
         return all(self.covers(dot) for dot in dots)
 

@@ -78,7 +78,7 @@ def decode_kv(data: bytes) -> KvEntry:
     if flags & TOUCH_FLAG:
         return _decode_touched(data, flags & ~TOUCH_FLAG, KvEntry(dot, stamp, None), end)
     content_type, expires_ms, end = _decode_attributes(data, flags, end)
-    return KvEntry(dot, stamp, Value(data[end:], content_type, expires_ms))
+    return _new(KvEntry, (dot, stamp, _new(Value, (data[end:], content_type, expires_ms)), None))
 
 
 def peek_lasting(data: bytes) -> Stamp | None:

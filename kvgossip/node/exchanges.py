@@ -99,6 +99,7 @@ class Exchanges:
                 if not self._may_compare(sender, message, now.monotonic_ms):
                     self._outbox.send(sender, m.ExchangeOver(message.session, is_busy=True))
                     return
+                self._store.tree.expect(message.row_count)
                 root = self._store.tree.root
                 if (root.sum, root.row_count) == (message.root, message.row_count):
                     self.schedule.note_equal(sender, now.monotonic_ms)
@@ -109,6 +110,7 @@ class Exchanges:
             case m.ExchangeOpened():
                 exchange = self._current(sender, message.session)
                 if exchange is not None:
+                    self._store.tree.expect(message.row_count)
                     is_receiving = self._answers.is_receiving(now.monotonic_ms)
                     exchange.handle_opened(message, now.monotonic_ms, may_bring=not is_receiving)
             case m.ExchangeOver():

@@ -143,10 +143,9 @@ class Merging:
         values: list[KvEntry] = []
         for index, entry, theirs in unknown:
             if is_usual and isinstance(theirs, KvEntry) and index not in job.overtaken:
+                # Nearly always. ``_stage`` would do the same, for three times the cost.
                 digest = staging.stage_value(entry, theirs, marks, job.sender)
-                if (
-                    digest is not None
-                ):  # nearly always. ``_stage`` would do the same, for three times the cost
+                if digest is not None:
                     job.was_news[index] = 1
                     job.news.append((entry.key, digest))
                     values.append(theirs)
@@ -157,7 +156,7 @@ class Merging:
                 self._refuse(job, entry.key, error)
         if values:
             staging.stamps.observe_all([theirs.stamp for theirs in values], now)
-            staging.stage_dots([theirs.dot for theirs in values])
+            staging.stage_many_dots([theirs.dot for theirs in values])
 
     def _decode(self, job: MergeJob, entries: list[tuple[int, Carried]]) -> list[_Decoded]:
         decoded = []

@@ -16,7 +16,7 @@ from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.model.member import Member
 from kvgossip.model.trail import NO_TRAIL, Trail
 from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
-from kvgossip.node.writing.staging import StagedRow
+from kvgossip.node.writing.staged_row import StagedRow
 from kvgossip.protocol.exchanges.anti_entropy import AntiEntropy
 from kvgossip.protocol.held_news import HeldNews
 from kvgossip.protocol.members.member_table import MemberTable, addresses

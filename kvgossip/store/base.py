@@ -57,7 +57,8 @@ class Row(NamedTuple):
     data: bytes
 
 
-class RowChange(NamedTuple):
+@dataclass(slots=True)
+class RowChange:
     """A row as it will be. ``digest`` and ``data`` are None if it is removed, ``old_digest`` if the key is
     new."""
 
@@ -168,6 +169,10 @@ class Store(Protocol):
 
         With ``after``, only those behind (``first``, ``after``): the position of the last row read.
         """
+        ...
+
+    def scan_places(self, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
+        """Hash and key of the rows that ``scan_hashes`` returns, at half the cost."""
         ...
 
     def scan_ranges(self, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:

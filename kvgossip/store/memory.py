@@ -129,13 +129,14 @@ class MemoryStore:
 
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
         found: list[HashRow] = []
-        start = (first, after or b"")
-        for place in self._digests.irange(start, (last + 1, b""), (after is None, False)):
-            if len(found) >= rows_max:
-                break
+        for place in self.scan_places(first, last, rows_max=rows_max, after=after):
             mark = self._mark(place)
             found.append(HashRow(place[0], place[1], mark.digest, mark.stamp))
         return found
+
+    def scan_places(self, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
+        places = self._digests.irange((first, after or b""), (last + 1, b""), (after is None, False))
+        return list(islice(places, rows_max))
 
     def scan_ranges(self, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
         return [self.scan_hashes(first, last, rows_max=rows_max) for first, last in bounds]

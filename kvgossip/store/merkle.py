@@ -12,7 +12,8 @@ The tree grows by linear hashing (Litwin 1980), on the top bits: with ``depth`` 
 first s of the 2**d ranges of d bits have been split into two leaves of d + 1 bits, the others are leaves
 still. Each commit splits the leaves that it owes, in order, by reading the rows of those leaves, so no commit
 pays for the whole. When s reaches 2**d, d goes up by one. Leaves hold 16 to 64 rows, 32 in the mean; below
-8,192 rows there are 256 leaves, which hold less. The tree does not shrink.
+8,192 rows there are 256 leaves, which hold less. The tree does not shrink. A nearly empty one grows
+ahead of the rows that it is told to ``expect``, because an empty leaf is split without reading.
 
 Leaves lie in flat arrays (``store/leaves.py``): 20 bytes a leaf, some 6 MB at ten million rows, and no Python
 object for any entry. The 256 sums at 8 bits and the root are kept beside them.
@@ -34,6 +35,8 @@ from kvgossip.store.leaves import HEADER, Delta, Leaves, TreeHeader, page_record
 
 TOP_BITS = 8
 ROWS_PER_LEAF = 32
+ROWS_PER_LEAF_AHEAD = 4
+"""A tree that grows ahead gains a leaf for this many new rows. So one that expects in vain stays small."""
 HASH_BITS = 64
 
 
@@ -91,6 +94,7 @@ class MerkleTree:
         self._top_sums = [0] * (1 << TOP_BITS)
         """Not reduced: that is left to whoever asks."""
         self._top_counts = [0] * (1 << TOP_BITS)
+        self._expected_count = 0
 
     @staticmethod
     def load(
@@ -178,6 +182,10 @@ class MerkleTree:
 
     # -- commits
 
+    def expect(self, row_count: int) -> None:
+        """The store will probably have this many rows soon. Changes no fingerprint."""
+        self._expected_count = row_count
+
     def prepare(self, changes: Sequence[PlacedChange], mends: Sequence[Mend] = ()) -> dict[int, bytes]:
         """The new records of the tree for ``changes`` and ``mends``. Does not change the tree.
 
@@ -197,8 +205,7 @@ class MerkleTree:
                 shallow.append((index, digests, rows))
             else:
                 deep.append((hash_ >> shift - 1, digests, rows))
-        owed_count = min(max(row_count // ROWS_PER_LEAF, header.leaf_count), 2 << header.depth)
-        owed_count -= header.leaf_count
+        owed_count = self._owed_count(row_count)
         if owed_count:
             shallow = self._split(owed_count, deltas, shallow, deep)
         return self._records(header.grown(total, row_count, owed_count), shallow, deep)
@@ -275,6 +282,14 @@ class MerkleTree:
         split_sum, split_rows = self._deep.total(2 * first, 2 * middle)
         whole_sum, whole_rows = self._shallow.total(middle, end)
         return Fingerprint((split_sum + whole_sum) & DIGEST_MASK, split_rows + whole_rows)
+
+    def _owed_count(self, row_count: int) -> int:
+        """How many leaves a batch splits, after which there are ``row_count`` rows."""
+        header, wanted = self._header, row_count // ROWS_PER_LEAF
+        if 2 * header.row_count <= header.leaf_count * ROWS_PER_LEAF:  # else each split would read many rows
+            ahead = header.leaf_count + (row_count - header.row_count) // ROWS_PER_LEAF_AHEAD
+            wanted = max(wanted, min(ahead, self._expected_count // ROWS_PER_LEAF))
+        return min(max(wanted, header.leaf_count), 2 << header.depth) - header.leaf_count
 
     def _split(
         self, owed_count: int, changed: Sequence[_Placed], shallow: Sequence[Delta], deep: list[Delta]

@@ -127,6 +127,17 @@ def test_the_bound_keeps_the_greatest_and_invents_nothing() -> None:
     assert all(counter % 2 == 0 for first, last in over.ranges[R1] for counter in range(first, last + 1))
 
 
+def test_a_full_clock_has_no_room_between_its_last_two_ranges() -> None:
+    last = 2 * (CLOCK_RANGES_MAX - 1)
+    roomy = scattered(CLOCK_RANGES_MAX - 2).with_dots([Dot(R1, 900)])
+    full = roomy.with_dots([Dot(R1, last), Dot(R2, 1), Dot(R2, 900)])
+    offered = [Dot(writer, counter) for writer in (R1, R2, R3) for counter in range(1, 1_000)]
+    assert roomy.with_room_for(offered) == offered
+    left_out = set(offered) - set(full.with_room_for(offered))
+    assert left_out == {Dot(R1, counter) for counter in range(last + 2, 899)}
+    assert all(full.with_dots([dot]) is full for dot in left_out)
+
+
 def test_the_bound_holds_for_a_join() -> None:
     odd = NodeClock({R1: tuple((4 * i + 1, 4 * i + 1) for i in range(CLOCK_RANGES_MAX))})
     even = NodeClock({R1: tuple((4 * i + 3, 4 * i + 3) for i in range(CLOCK_RANGES_MAX))})

@@ -4,11 +4,14 @@ from collections.abc import Callable
 
 import pytest
 
+from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.errors import StoreFullError
 from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Address, Key
+from kvgossip.model.value import Value
 from kvgossip.node.contract.effects import Arrived, Send, Way
 from kvgossip.node.writing import staging
+from kvgossip.node.writing.changes import Write
 from kvgossip.store import memory
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
@@ -99,6 +102,27 @@ def test_concurrent_writes_on_both_sides_become_siblings_everywhere() -> None:
     two.put(mv("a"), b"right")
     run([one, two], 2_000)
     assert sorted(one.bodies(mv("a"))) == sorted(two.bodies(mv("a"))) == [b"left", b"right"]
+
+
+def test_a_first_copy_ends_with_equal_rows_and_clocks_although_its_clock_was_full_meanwhile() -> None:
+    source, joiner = Hand("n1"), Hand("n2", seeds=["n1"], start=2)
+    source.commit()
+    source.replica.write([Write(kv(f"{number}"), Value(b"v")) for number in range(12_000)], source.now)
+    source.pump()
+    source.commit()
+    seen: list[tuple[int, int, int]] = []
+
+    def look(_: Send) -> bool:
+        ranges = joiner.replica.clock.ranges.get(source.replica.writer, ())
+        seen.append((joiner.store.tree.root.row_count, joiner.store.tree.leaf_count, len(ranges)))
+        return False
+
+    run([source, joiner], 2_000, drops=look)
+    assert len(roots([source, joiner])) == 1
+    assert joiner.replica.clock == source.replica.clock
+    assert any(range_count == CLOCK_RANGES_MAX for _, _, range_count in seen)
+    assert any(rows < 8_192 and leaves == 12_000 // 32 for rows, leaves, _ in seen), "the tree grew late"
+    joiner.store.check_invariants()
 
 
 def test_a_node_that_cannot_commit_does_not_keep_the_others_apart() -> None:

@@ -159,6 +159,7 @@ def test_a_hash_scan_includes_both_ends(store: Store) -> None:
     for first, last in ((0, 0), (1, 5), (2, 4), (5, HASH_MAX), (HASH_MAX, HASH_MAX), (6, 1 << 63)):
         expected = [row for row in rows if first <= row.hash <= last]
         assert store.scan_hashes(first, last, rows_max=MANY) == expected
+        assert store.scan_places(first, last, rows_max=MANY, after=None) == [row[:2] for row in expected]
 
 
 @pytest.mark.parametrize("rows_max", [1, 2, 3, 5, 24])
@@ -169,6 +170,29 @@ def test_a_hash_scan_resumes_inside_a_tie(store: Store, rows_max: int) -> None:
         assert len(more) <= rows_max
         found += more
     assert found == rows
+
+
+@pytest.mark.parametrize("rows_max", [1, 3, MANY])
+def test_a_scan_of_places_goes_on_behind_any_row(store: Store, rows_max: int) -> None:
+    places = [row[:2] for row in tied(store)]
+    for count, (hash_, after) in enumerate(places, start=1):
+        assert store.scan_places(hash_, HASH_MAX, rows_max=rows_max, after=after) == places[count:][:rows_max]
+
+
+@pytest.mark.parametrize("held", [None, 0, 50, 99])
+@pytest.mark.parametrize("is_in_order", [True, False])
+def test_of_many_neighbours_those_have_a_mark_that_are_committed(
+    store: Store, held: int | None, is_in_order: bool
+) -> None:
+    places = [(1_000 + number, key(f"{number}")) for number in range(100)]
+    rows = [(999, key("before")), (1_100, key("behind")), *([] if held is None else [places[held]])]
+    commit(store, Batch([RowChange(name, hash_, 7, b"", None) for hash_, name in rows]))
+    unpublished = Batch([RowChange(places[20][1], places[20][0], 8, b"", None)])
+    store.prepare(unpublished)
+    store.write(unpublished)
+    if not is_in_order:
+        Random(1).shuffle(places)
+    assert store.get_marks(places) == [Mark(7, STAMP_ZERO) if place in rows else None for place in places]
 
 
 @pytest.mark.parametrize("rows_max", [1, 3, MANY])

@@ -177,6 +177,39 @@ def test_a_batch_that_doubles_the_rows_is_made_up_for(store: Store) -> None:
     store.check_invariants()
 
 
+def stream(store: Store, numbers: range, *, old_digest: int | None = None) -> list[int]:
+    """Commit some of 32,768 rows in order of hash, 512 at a time. Returns the leaves after each batch."""
+    leaf_counts = []
+    for start in numbers[::512]:
+        rows = [RowChange(key(f"{n}"), n << 49, 5, b"", old_digest) for n in range(start, start + 512)]
+        commit(store, Batch(rows))
+        leaf_counts.append(store.tree.leaf_count)
+    return leaf_counts
+
+
+def test_an_empty_tree_grows_ahead_of_the_rows_that_it_expects(store: Store) -> None:
+    store.tree.expect(32_768)
+    assert stream(store, range(4_096)) == [384, 512, 640, 768, 896, 1_024, 1_024, 1_024]
+    store.tree.check_invariants()
+    assert set(stream(store, range(4_096, 32_768))) == {1_024}
+    store.tree.check_invariants()
+
+
+def test_a_tree_that_expects_too_much_grows_only_with_new_rows() -> None:
+    store = MemoryStore(SEED)
+    store.tree.expect(1 << 63)
+    assert stream(store, range(1_024)) == [384, 512]
+    assert stream(store, range(1_024), old_digest=5) == [512, 512]
+
+
+def test_a_tree_with_full_leaves_does_not_grow_ahead() -> None:
+    """A commit would read thousands of rows to split them."""
+    store = MemoryStore(SEED)
+    stream(store, range(8_192))
+    store.tree.expect(1_000_000)
+    assert stream(store, range(8_192, 9_216)) == [272, 288]
+
+
 # -- records
 
 

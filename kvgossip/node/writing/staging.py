@@ -25,11 +25,12 @@ from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.stamp import STAMP_ZERO, Stamp
-from kvgossip.model.trail import NO_TRAIL, Trail, trail_of
+from kvgossip.model.trail import trail_of
 from kvgossip.node.contract.results import Result, Ticket
 from kvgossip.node.writing.clock_record import ClockRecord
 from kvgossip.node.writing.dues import Dues
 from kvgossip.node.writing.merge_job import MergeJob
+from kvgossip.node.writing.staged_row import StagedRow, old_fields
 from kvgossip.node.writing.stamps import Stamps
 from kvgossip.node.writing.writer import META_WRITER, Writer
 from kvgossip.store.base import Batch, Mark, RowChange, Store, TreePlace
@@ -52,35 +53,6 @@ SCAN_ROWS = 64
 SCAN_BYTES = 1 << 20
 
 _KV = int(Kind.KV)
-_new = tuple.__new__
-
-
-@dataclass(slots=True)
-class StagedRow:
-    """An entry that waits for the disk, or with None for ``entry``, ``data`` and ``digest`` its removal.
-
-    ``old`` is the mark of the committed row that it replaces, ``source`` the peer that it came from, None for
-    a client.
-    """
-
-    entry: Entry | None
-    data: bytes | None
-    digest: int | None
-    due: int
-    old: Mark | None
-    source: Address | None
-    becomes_hot: bool
-    keeps_data: bool = False
-    overtaken: tuple[Dot, ...] = ()
-    """The writes whose place it took before they had reached everybody."""
-    is_renewal: bool = False
-    """True if only the time has changed at which the value expires."""
-    old_size: int = 0
-    """The bytes of the committed row that it replaces, if that was read; else 0."""
-
-    @property
-    def trail(self) -> Trail:
-        return NO_TRAIL if self.entry is None else trail_of(self.entry, self.overtaken)
 
 
 @dataclass(slots=True)
@@ -271,8 +243,9 @@ class Staging:
         """
         staged = self._gathering
         before = staged.rows.get(key)
+        old_digest, old_due = old_fields(replaced)
         if before is not None:
-            replaced, old_size = before.old, before.old_size
+            old_digest, old_due, old_size = before.old_digest, before.old_due, before.old_size
             becomes_hot = becomes_hot or before.becomes_hot
             keeps_data = False
             is_renewal = is_renewal and before.is_renewal
@@ -280,17 +253,20 @@ class Staging:
             staged.bytes_count -= len(before.data or b"")
         digest = entry_digest(self.seed, key, data)
         staged.rows[key] = StagedRow(
-            entry,
-            data,
+            key,
+            key_hash(self.seed, key),
             digest,
+            data,
+            old_digest,
             due_of(entry),
-            replaced,
+            old_due,
+            keeps_data,
+            old_size,
+            entry,
             source,
             becomes_hot,
-            keeps_data,
             overtaken,
             is_renewal,
-            old_size,
         )
         staged.bytes_count += len(data)
         return digest
@@ -301,15 +277,20 @@ class Staging:
 
         None, and nothing is staged, for any other entry, and if its key is staged or not among the ``marks``.
         """
-        key, value, staged = carried.key, entry.value, self._gathering
+        (key, data), value, staged = carried, entry.value, self._gathering
         if value is None or entry.touch is not None or key[0] != _KV or key in staged.rows:
             return None
         mark = marks.get(key, _UNREAD)
-        if mark is not None and not 0 < mark.stamp < entry.stamp:
+        if mark is None:
+            old_digest, old_due = None, NEVER
+        elif 0 < mark.stamp < entry.stamp:
+            old_digest, old_due = mark.digest, mark.due
+        else:
             return None
-        data = carried.data
-        digest = entry_digest(self.seed, key, data)
-        staged.rows[key] = StagedRow(entry, data, digest, value.expires_ms, mark, source, False)
+        hash_, digest = key_hash(self.seed, key), entry_digest(self.seed, key, data)
+        staged.rows[key] = StagedRow(
+            key, hash_, digest, data, old_digest, value.expires_ms, old_due, False, 0, entry, source
+        )
         staged.bytes_count += len(data)
         return digest
 
@@ -320,12 +301,12 @@ class Staging:
         """
         staged = self._gathering
         before = staged.rows.get(key)
+        old_digest, old_due = old_fields(replaced)
         if before is not None:
+            old_digest, old_due = before.old_digest, before.old_due
             staged.bytes_count -= len(before.data or b"")
-        old = replaced if before is None else before.old
-        staged.rows[key] = StagedRow(
-            entry=None, data=None, digest=None, due=NEVER, old=old, source=source, becomes_hot=False
-        )
+        hash_ = self.hash_of(key)
+        staged.rows[key] = StagedRow(key, hash_, None, None, old_digest, old_due=old_due, source=source)
 
     def promise_stamp(self, stamp: Stamp) -> None:
         """Have it durable soon that no later write gets a stamp up to this one."""
@@ -344,6 +325,10 @@ class Staging:
             if self.writer.is_own(dot.writer) and dot not in staged.dots:
                 self.renew_writer(f"another node has issued {dot} under this id")
             staged.dots.add(dot)
+
+    def stage_many_dots(self, dots: list[Dot]) -> None:
+        """``stage_dots``, at a lower cost if the clock has no room for most of them."""
+        self.stage_dots(self._gathering.clock.with_room_for(dots))
 
     def stage_clock(self, clock: NodeClock) -> None:
         """Take over a peer's clock as a whole: the exchange with it is complete."""
@@ -394,8 +379,9 @@ class Staging:
         """The store has computed its digests anew, of another seed; no batch was in flight."""
         self.seed, self._hashed = self._store.digest_seed, None
         for key, row in self._gathering.rows.items():
+            row.hash = self.hash_of(key)
             row.digest = None if row.data is None else entry_digest(self.seed, key, row.data)
-            (row.old,) = self._store.get_marks([self._place(key)])
+            row.old_digest, row.old_due = old_fields(*self._store.get_marks([self._place(key)]))
 
     def stage_mend(self, mend: Mend) -> None:
         """Correct the tree, which differs from the rows."""
@@ -427,7 +413,10 @@ class Staging:
         if self._in_flight is not None or not self._is_write(staged):
             return None
         clock = self.clock
-        batch = Batch(_changes_of(staged.rows, self.seed), staged.meta, staged.mends)
+        changes: list[RowChange] = [  # a row that was made and removed again is no change
+            row for row in staged.rows.values() if row.data is not None or row.old_digest is not None
+        ]
+        batch = Batch(changes, staged.meta, staged.mends)
         if clock is not self.committed_clock or self._is_clock_anew:
             batch.meta.update(self._clock_record.records(clock, staged.changed))
         staged.stamp = self.stamps.last
@@ -509,19 +498,3 @@ class Staging:
 
     def _place(self, key: Key) -> TreePlace:
         return key_hash(self.seed, key), key
-
-
-def _changes_of(rows: Mapping[Key, StagedRow], seed: int) -> list[RowChange]:
-    changes = []
-    for key, row in rows.items():
-        old, data = row.old, row.data
-        if old is not None:
-            old_digest, old_due = old.digest, old.due
-        elif data is not None:
-            old_digest, old_due = None, NEVER
-        else:
-            continue  # made and removed before anything of it was written
-        hash_ = key_hash(seed, key)
-        change = key, hash_, row.digest, data, old_digest, row.due, old_due, row.keeps_data, row.old_size
-        changes.append(_new(RowChange, change))
-    return changes

@@ -167,12 +167,12 @@ class Agenda:
             return self._later_keys
         while self._to_give and not self._keys_to_give:
             give = self._to_give[0]
-            rows = self._store.scan_hashes(give.first, give.last, rows_max=_GIVE_SCAN_ROWS, after=give.after)
-            self._keys_to_give += [row.key for row in rows if row.hash not in give.but]
+            rows = self._store.scan_places(give.first, give.last, rows_max=_GIVE_SCAN_ROWS, after=give.after)
+            self._keys_to_give += [key for hashed, key in rows if hashed not in give.but]
             if len(rows) < _GIVE_SCAN_ROWS:
                 self._to_give.popleft()
             else:
-                give.first, give.after = rows[-1].hash, rows[-1].key
+                give.first, give.after = rows[-1]
         return self._keys_to_give
 
     def _build_compare(self, sequence: int) -> tuple[Compare, Held]:

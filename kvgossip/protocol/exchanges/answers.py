@@ -31,7 +31,7 @@ from kvgossip.protocol.exchanges.ranges import (
 )
 from kvgossip.protocol.missed import bytes_of
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.store.base import HashRow, Store, TreePlace
+from kvgossip.store.base import Store, TreePlace
 from kvgossip.wire.messages import (
     Carried,
     ClockShare,
@@ -347,10 +347,10 @@ class ExchangeAnswers:
             at = first
             while True:
                 rows_max = self._tuning.batch_rows_max + 1 - len(parcel.entries)  # one more shows a rest
-                rows = self._store.scan_hashes(at, last, rows_max=rows_max, after=after)
+                rows = self._store.scan_places(at, last, rows_max=rows_max, after=after)
                 added_count = self._fill(parcel, rows)
                 if added_count:
-                    at, after = rows[added_count - 1].hash, rows[added_count - 1].key
+                    at, after = rows[added_count - 1]
                 if added_count < len(rows):
                     return self._fetched(request, parcel, index, at, after)
                 if len(rows) < rows_max:
@@ -360,7 +360,7 @@ class ExchangeAnswers:
                 return self._fetched(request, parcel, index + 1, ranges[index + 1][0], None)
         return self._fetched(request, parcel, len(ranges), 0, None)
 
-    def _fill(self, parcel: _Parcel, rows: Sequence[HashRow]) -> int:
+    def _fill(self, parcel: _Parcel, rows: Sequence[TreePlace]) -> int:
         """Add the entries of ``rows`` until the parcel is full. Returns how many were added.
 
         They are read in groups, each twice as large as the one before. So if few fit, few are read in vain.
@@ -368,7 +368,7 @@ class ExchangeAnswers:
         added_count, together = 0, READ_FIRST
         while added_count < len(rows) and not parcel.is_full:
             end = added_count + min(together, self._tuning.batch_rows_max - len(parcel.entries))
-            added_count += parcel.add_until_full(self._load([row.key for row in rows[added_count:end]]))
+            added_count += parcel.add_until_full(self._load([key for _, key in rows[added_count:end]]))
             together *= 2
         return added_count
 

@@ -106,6 +106,8 @@ class Findings:
 
         No merge will show that the peer lacks ours.
         """
+        if not held:
+            return
         done = unpack_pairs(request.ranges)[: answer.done_count]
         if request.after:  # an earlier answer has brought rows of this one
             done = done[1:]

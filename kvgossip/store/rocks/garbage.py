@@ -47,11 +47,12 @@ def measure_replaced(changes: Iterable[RowChange], read_many: ReadMany) -> int:
     known_bytes = 0
     deleted: list[tuple[int, Key]] = []
     overwritten: list[tuple[int, Key]] = []
-    for key, _, _, data, old_digest, due, _, keeps_data, old_size in changes:
-        if old_size:
-            known_bytes += old_size
-        elif old_digest is not None and not keeps_data:
-            (deleted if data is None or due >= TOMBSTONE else overwritten).append((old_digest, key))
+    for change in changes:
+        if change.old_size:
+            known_bytes += change.old_size
+        elif change.old_digest is not None and not change.keeps_data:
+            is_deleted = change.data is None or change.due >= TOMBSTONE
+            (deleted if is_deleted else overwritten).append((change.old_digest, change.key))
     estimated = _estimate(deleted, SAMPLE_ROWS, read_many)
     return known_bytes + estimated + _estimate(overwritten, OVERWRITTEN_SAMPLE_ROWS, read_many)
 

@@ -19,7 +19,7 @@ iterator that meets a corrupt block just ends, so every scan asks for its status
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from rocksdict import RdictIter
 
@@ -38,6 +38,7 @@ from kvgossip.store.rocks.records import (
     place_name,
 )
 
+Placed = TypeVar("Placed", HashRow, TreePlace)
 _new = tuple.__new__
 
 
@@ -173,21 +174,36 @@ def scan(
 
 
 def scan_hashes(view: View, first: int, last: int, *, rows_max: int, after: Key | None) -> list[HashRow]:
-    found: list[HashRow] = []
+    return _scan_by_hash(view, _take_hashes, first, last, rows_max, after)
+
+
+def scan_places(view: View, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
+    return _scan_by_hash(view, _take_places, first, last, rows_max, after)
+
+
+def _scan_by_hash(
+    view: View,
+    take_rows: Callable[[RdictIter, int, int, list[Placed]], None],
+    first: int,
+    last: int,
+    rows_max: int,
+    after: Key | None,
+) -> list[Placed]:
+    found: list[Placed] = []
     start = first.to_bytes(HASH_BYTES, "big") + (after or b"")
 
     def take(rows: RdictIter) -> None:
         rows.seek(start)
         if after is not None and rows.valid() and rows.key() == start:
             rows.next()
-        _take_hashes(rows, last, rows_max, found)
+        take_rows(rows, last, rows_max, found)
 
     _walk(
         view,
         Family.HASHES,
         _behind(last.to_bytes(HASH_BYTES, "big")),
         take,
-        lambda: f"with the hash {found[-1].hash if found else first:#x} or above",
+        lambda: f"with the hash {found[-1][0] if found else first:#x} or above",
     )
     return found
 
@@ -228,6 +244,16 @@ def _take_hashes(rows: RdictIter, last: int, rows_max: int, found: list[HashRow]
         digest, stamp = MARK.unpack_from(rows.value())
         row = from_bytes(place[:HASH_BYTES]), place[HASH_BYTES:], from_bytes(digest), stamp
         found.append(_new(HashRow, row))
+        rows.next()
+
+
+def _take_places(rows: RdictIter, last: int, rows_max: int, found: list[TreePlace]) -> None:
+    end, from_bytes = _behind(last.to_bytes(HASH_BYTES)), int.from_bytes
+    for _ in range(rows_max - len(found)):
+        place = rows.key()
+        if place is None or place >= end:
+            break
+        found.append((from_bytes(place[:HASH_BYTES]), place[HASH_BYTES:]))
         rows.next()
 
 

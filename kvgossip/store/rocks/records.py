@@ -130,8 +130,9 @@ def encode_places(changes: Iterable[RowChange], leaves: Mapping[int, bytes], han
     """The records that are computed from rows: *hashes*, dues and the tree."""
     hashes, meta = handles[Family.HASHES], handles[Family.META]
     records = WriteBatch(raw_mode=True)
-    for key, hash_, digest, data, _, due, old_due, _, _ in changes:
-        place = hash_.to_bytes(HASH_BYTES, "big") + key  # ``place_name``
+    for change in changes:
+        key, digest, data, due, old_due = change.key, change.digest, change.data, change.due, change.old_due
+        place = change.hash.to_bytes(HASH_BYTES, "big") + key  # ``place_name``
         if data is None or digest is None:
             records.delete(place, hashes)
         else:

@@ -38,7 +38,16 @@ from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.due import due_of
 from kvgossip.model.encoding import decode_entry, peek_stamp
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Batch, HashRow, Mark, Row, RowChange, TreePlace, count_new_tombstones
+from kvgossip.store.base import (
+    HASH_MAX,
+    Batch,
+    HashRow,
+    Mark,
+    Row,
+    RowChange,
+    TreePlace,
+    count_new_tombstones,
+)
 from kvgossip.store.leaves import HEADER
 from kvgossip.store.merkle import Fingerprint, MerkleTree
 from kvgossip.store.rocks import reads as rocks_reads
@@ -73,6 +82,9 @@ STALL_MS_MAX = 10_000
 """A batch that RocksDB does not accept within this time is refused."""
 STALL_PAUSE_MS = 5
 SCAN_ROWS = 512
+NEIGHBOURS_MIN = 64
+NEIGHBOURS_SPAN_MAX = HASH_MAX // 16
+"""This many places this close together are probably from a stream. One scan can show that all are new."""
 SHORT_PARTS = 4
 """A disk is short of space if the garbage is more than one part in this many of what is free."""
 
@@ -155,6 +167,10 @@ class RocksStore:
             return rocks_reads.get_many(self._view(), keys)
 
     def get_marks(self, places: Sequence[TreePlace]) -> list[Mark | None]:
+        if len(places) >= NEIGHBOURS_MIN and abs(places[-1][0] - places[0][0]) <= NEIGHBOURS_SPAN_MAX:
+            (first, _), (last, _) = min(places), max(places)
+            if last - first <= NEIGHBOURS_SPAN_MAX and not self.scan_hashes(first, last, rows_max=1):
+                return [None] * len(places)
         with self._lock:
             return rocks_reads.get_marks(self._view(), places)
 
@@ -169,6 +185,10 @@ class RocksStore:
     def scan_hashes(self, first: int, last: int, *, rows_max: int, after: Key | None = None) -> list[HashRow]:
         with self._lock:
             return rocks_reads.scan_hashes(self._view(), first, last, rows_max=rows_max, after=after)
+
+    def scan_places(self, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
+        with self._lock:
+            return rocks_reads.scan_places(self._view(), first, last, rows_max=rows_max, after=after)
 
     def scan_ranges(self, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
         held = [self._tree.may_hold(first, last) for first, last in bounds]

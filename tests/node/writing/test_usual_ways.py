@@ -1,6 +1,7 @@
 """The short ways for the usual write and the usual entry of a peer do exactly what the general ways do."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -58,7 +59,7 @@ def history(seed: int) -> list[object]:
             hand.receive(peer, m.RumorPush(sequence, tuple(some_entry(rng, hand) for _ in range(4)), ()))
         while hand.commits and rng.random() < 0.6:
             batch = hand.commits.pop()
-            seen += [change._replace(old_size=0) for change in batch.changes]  # a hint for compactions
+            seen += [replace(change, old_size=0) for change in batch.changes]  # a hint for compactions
             seen.append(dict(batch.meta))
             hand.store.write(batch)
             hand.replica.handle_committed(batch, hand.now)

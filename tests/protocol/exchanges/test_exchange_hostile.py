@@ -150,7 +150,7 @@ def test_a_row_that_cannot_be_read_breaks_the_session_and_is_named() -> None:
     def corrupt(*args: object, **kwargs: object) -> list[object]:
         raise CorruptRowError("block 7")
 
-    a.store.scan_hashes = corrupt  # type: ignore[method-assign, assignment]
+    a.store.scan_places = corrupt  # type: ignore[method-assign, assignment]
     b.answers.handle_open(a.address, opening_of(exchange), 0, may_receive=True)
     [(_, opened)] = b.outbox.take()
     assert isinstance(opened, m.ExchangeOpened)

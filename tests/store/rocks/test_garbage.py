@@ -1,5 +1,6 @@
 """When a compaction is worth what it writes, and that it frees what was deleted or overwritten."""
 
+import dataclasses
 import os
 from collections.abc import Sequence
 from contextlib import suppress
@@ -165,9 +166,11 @@ def test_of_overwritten_rows_few_are_read_and_none_whose_size_is_known() -> None
         read.append(len(keys))
         return sizes(keys)
 
-    assert measure_replaced([replaced(n)._replace(old_size=7) for n in range(100)], read_many) == 700
+    assert (
+        measure_replaced([dataclasses.replace(replaced(n), old_size=7) for n in range(100)], read_many) == 700
+    )
     assert read == []
-    batches = [[replaced(n)._replace(due=0) for n in range(32)] for _ in range(500)]
+    batches = [[dataclasses.replace(replaced(n), due=0) for n in range(32)] for _ in range(500)]
     found = sum(measure_replaced(batch, read_many) for batch in batches)
     assert set(read) == {OVERWRITTEN_SAMPLE_ROWS}
     assert found == pytest.approx(500 * (4 * 8_000 + 28 * 10), rel=0.2)
@@ -177,7 +180,7 @@ def test_new_rows_replace_nothing_and_are_not_read() -> None:
     def read_many(keys: Sequence[Key]) -> list[bytes | None]:
         raise AssertionError(keys)
 
-    assert measure_replaced([replaced(1)._replace(old_digest=None)], read_many) == 0
+    assert measure_replaced([dataclasses.replace(replaced(1), old_digest=None)], read_many) == 0
 
 
 def test_an_old_value_that_cannot_be_read_does_not_keep_a_new_one_from_being_written(

@@ -126,6 +126,8 @@ def test_bit_rot_in_a_hash_row_is_detected(tables: Path) -> None:
     with pytest.raises(CorruptRowError, match="checksum"):
         store.scan_hashes(0, HASH_MAX, rows_max=MANY)
     with pytest.raises(CorruptRowError, match="checksum"):
+        store.scan_places(0, HASH_MAX, rows_max=MANY, after=None)
+    with pytest.raises(CorruptRowError, match="checksum"):
         store.children(0, 0, 12)
 
 
