@@ -18,6 +18,7 @@ several large values. They begin anew on the long path.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import islice
 from typing import TypeVar
 
@@ -161,29 +162,27 @@ class ShortPath:
     def _begin_put(self, asked: _Asked, value: Value) -> bool:
         request, key, plain, _ = asked
         node, condition, context = self._node, plain.condition, None
-
-        def show(_: _Asked, result: Result | KvGossipError) -> Answer:
-            try:
-                return answer_write(node.secret, key, result, is_put=True)
-            except (ProblemError, KvGossipError) as error:
-                problem = problem_of(error)
-                if problem.problem is Problem.PRECONDITION_FAILED:
-                    detail = explain_failure(node, request, key)
-                    problem = ProblemError(problem.problem, detail, headers=problem.headers)
-                return problem.answer()
-
-        def finish(result: Result | KvGossipError) -> None:
-            self._end(asked, show, result)
-
         try:
             if key[0] == Kind.MV:
                 context, condition = mv.read_context(node, request, key), demand_of_write(condition)
             elif plain.context:
                 return False  # it belongs to an ``mv`` key
-            node.begin_put(key, value, finish, context, condition)
+            node.begin_put(key, value, partial(self._end, asked, self._show_written), context, condition)
         except Exception:
             return False
         return True
+
+    def _show_written(self, asked: _Asked, result: Result | KvGossipError) -> Answer:
+        """The answer to a PUT."""
+        request, key, _, _ = asked
+        try:
+            return answer_write(self._node.secret, key, result, is_put=True)
+        except (ProblemError, KvGossipError) as error:
+            problem = problem_of(error)
+            if problem.problem is Problem.PRECONDITION_FAILED:
+                detail = explain_failure(self._node, request, key)
+                problem = ProblemError(problem.problem, detail, headers=problem.headers)
+            return problem.answer()
 
     def _end(self, asked: _Asked, show: Callable[[_Asked, T], Answer | None], outcome: T) -> None:
         """Count a request and send its answer. If there is a bug, that is a 500, as on the long path."""

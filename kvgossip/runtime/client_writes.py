@@ -46,7 +46,8 @@ class ClientWrites:
         if self._is_stopping:
             reply(_STOPPING)
         else:
-            self._running().put(key, value, context, condition, reply)
+            assert self._engine is not None, "the node was not started"
+            self._engine.put(key, value, context, condition, reply)
 
     async def delete(
         self, key: Key, context: Cover | None = None, condition: Condition = NO_CONDITION

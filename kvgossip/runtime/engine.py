@@ -69,6 +69,9 @@ _TIMER_EARLY_S = 0.002
 """A timer may ring this much too early: uvloop 0.24 rounds its delay and its clock to milliseconds
 (``call_later`` in its ``loop.pyx``)."""
 
+_new = tuple.__new__
+"""Makes a named tuple in half the time."""
+
 P = ParamSpec("P")
 Reply = Callable[[Result | KvGossipError], None]
 """Called once, on the loop, with the result of a request. With an error, nothing was done."""
@@ -115,6 +118,8 @@ class Engine:
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
         self._gathered: deque[tuple[Write | Sequence[Change], int | None, Reply, int]] = deque()
         """Writes that are not staged yet: more may come with them, or too many others wait."""
+        self._gathered_before = 0
+        """How many the last pump has left."""
         self._gathered_bytes = 0
         self._gathered_bytes_max = gathered_bytes_max
         self._waiting: dict[Ticket, Reply] = {}
@@ -166,7 +171,7 @@ class Engine:
     # -- inputs: clients
 
     def put(self, key: Key, value: Value, context: Cover | None, condition: Condition, reply: Reply) -> None:
-        self._gather(Write(key, value, context, condition), None, reply, len(value.body))
+        self._gather(_new(Write, (key, value, context, condition)), None, reply, len(value.body))
 
     def delete(self, key: Key, context: Cover | None, condition: Condition, reply: Reply) -> None:
         self._gather(Write(key, None, context, condition), None, reply, 0)
@@ -329,7 +334,6 @@ class Engine:
             return
         self._gathered.append((asked, count, reply, size))
         self._gathered_bytes += size
-        self._delay.note_input()
         if not self._is_pump_due:
             self._want_pump()
 
@@ -388,11 +392,14 @@ class Engine:
         self._is_pump_due = False
         if self._is_stopped:
             return
+        if len(self._gathered) > self._gathered_before:
+            self._delay.note_input()
         may_commit = self._delay.is_over(self._uncommitted_count + len(self._gathered), time.monotonic())
         if not may_commit:
             self._want_pump()
         elif self._gathered:
             self._stage_gathered()
+        self._gathered_before = len(self._gathered)
         try:
             effects = self._replica.take_effects(may_commit=may_commit)
             self._set_timer()
