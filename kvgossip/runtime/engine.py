@@ -91,10 +91,12 @@ class Engine:
         *,
         gathered_bytes_max: int,
         laboratory: Laboratory | None = None,
+        on_commit: Callable[[int], None] | None = None,
     ) -> None:
         """``publish`` gets the changes among the members, and never raises.
 
         ``gathered_bytes_max`` limits the writes that wait to be staged, behind those that wait for the disk.
+        ``on_commit`` gets the number of rows of each commit that begins.
         """
         self.is_started = False
         """True once the first commit has ended: this start is durable, or reads alone are served."""
@@ -110,6 +112,7 @@ class Engine:
         self._trace = trace
         self._publish = publish
         self._laboratory = laboratory
+        self._on_commit = on_commit
         self._loop = asyncio.get_running_loop()
         self._writer = StoreWriter(store, self._handle_write_ended, measures.commit_duration)
         self._replication_lag = measures.replication_lag
@@ -432,6 +435,8 @@ class Engine:
                     self._loop.call_later(COMMIT_RETRY_S, self._writer.submit, batch)
                 else:
                     self._writer.submit(batch)
+                if self._on_commit is not None:
+                    self._on_commit(len(batch.changes))
             case Notify(Visible(dots=dots)):
                 if self._trace is not None:
                     self._trace.note_visible(chain.from_iterable(dots.values()))

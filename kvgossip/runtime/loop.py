@@ -5,8 +5,9 @@ full collection walks all of them, which takes 26 ms, and frees none. That is to
 and nothing may hold the loop for 20 ms. So there is one collection at the end of the start, and later ones
 leave these objects out.
 
-Nor must it walk what is about to be freed anyway. The rows of a commit are thousands of objects without
-cycles, and by default each 700 to 2,000 new objects start a collection. So the threshold is higher.
+Nor should it walk the rows of large commits, which have no cycles and are freed soon. So it pauses for them,
+but only for a moment. A higher threshold would not do: it counts objects and not bytes, and a request that
+failed may leave a cycle with a body of 1 MiB.
 """
 
 import asyncio
@@ -14,8 +15,8 @@ import gc
 from collections.abc import Callable, Coroutine
 from typing import TypeVar
 
-YOUNG_OBJECTS_MAX = 50_000
-"""More than the rows of two commits of an exchange. A collection of them takes some milliseconds."""
+LARGE_COMMIT_ROWS = 512
+PAUSE_S = 0.25
 
 T = TypeVar("T")
 
@@ -35,10 +36,16 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def freeze_what_started() -> None:
-    """Leave all objects that exist now out of later collections, and make those rare.
-
-    Call it once, at the end of the start.
-    """
+    """Leave all objects that exist now out of later collections. Call it once, at the end of the start."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(YOUNG_OBJECTS_MAX)
+
+
+def pause_collections(row_count: int) -> None:
+    """A commit of ``row_count`` rows begins. If those are many, collect no garbage for ``PAUSE_S``.
+
+    Further commits do not extend a pause. It concerns the whole process, so this is not for an embedded node.
+    """
+    if row_count >= LARGE_COMMIT_ROWS and gc.isenabled():
+        gc.disable()
+        asyncio.get_running_loop().call_later(PAUSE_S, gc.enable)

@@ -91,10 +91,12 @@ class Node(ClientWrites):
         log: Log | None = None,
         asked_to_stop: asyncio.Event | None = None,
         api_bound: Endpoint | None = None,
+        on_commit: Callable[[int], None] | None = None,
     ) -> None:
         """Opens nothing. ``asked_to_stop`` is set when an operator wants the node to leave: then stop it.
 
-        ``api_bound`` is where ``listen`` was found to be, if something listens there.
+        ``api_bound`` is where ``listen`` was found to be, if something listens there. ``on_commit`` gets the
+        number of rows of each commit that begins.
 
         Raises ``SettingsError`` if the secret, the accounts or a certificate cannot be used.
         """
@@ -112,6 +114,7 @@ class Node(ClientWrites):
         self._rng = SystemRandom()  # so nobody can predict which peer a node talks to next
         self._asked_to_stop = asked_to_stop or asyncio.Event()
         self._api_bound = api_bound
+        self._on_commit = on_commit
         self.measures = Measures()
         self.member_feed = MemberFeed(self._log.write)
         self.key_feed = KeyFeed()
@@ -291,6 +294,7 @@ class Node(ClientWrites):
             self.member_feed.publish,
             gathered_bytes_max=self.settings.tuning.staged_bytes_max,
             laboratory=self.laboratory,
+            on_commit=self._on_commit,
         )
         self._advertising = Advertising(self.settings, self._joining.lookups, self.replica, engine, self._log)
         self.backups = Backups(self.replica, self._store, engine, self._log, self.settings.tuning)

@@ -1,36 +1,37 @@
-"""The garbage collector walks neither what a start made nor the rows of each commit."""
+"""The garbage collector leaves out what a start made, and pauses only for large commits."""
 
 import gc
 
-import pytest
-
-from kvgossip.runtime.loop import YOUNG_OBJECTS_MAX, freeze_what_started
-
-
-@pytest.fixture(autouse=True)
-def collector_as_it_was():
-    thresholds = gc.get_threshold()
-    yield
-    gc.unfreeze()
-    gc.set_threshold(*thresholds)
+from kvgossip.runtime.loop import LARGE_COMMIT_ROWS, freeze_what_started, pause_collections, run
+from tests.runtime.peers import until
 
 
 def test_a_collection_walks_only_what_came_after_the_start() -> None:
     assert len(gc.get_objects()) > 10_000
-    freeze_what_started()
-    assert len(gc.get_objects()) < 1_000
+    thresholds = gc.get_threshold()
+    try:
+        freeze_what_started()
+        assert len(gc.get_objects()) < 1_000
+        assert gc.get_threshold() == thresholds, "cycles with large bodies would pile up"
+    finally:
+        gc.unfreeze()
 
 
-def test_the_objects_of_a_commit_start_no_collection_but_garbage_still_does() -> None:
-    def collections() -> int:
-        return sum(generation["collections"] for generation in gc.get_stats())
+def test_a_large_commit_pauses_collections_and_further_ones_do_not_extend_that() -> None:
+    def is_over() -> bool:
+        if gc.isenabled():
+            return True
+        pause_collections(LARGE_COMMIT_ROWS)
+        return False
 
-    freeze_what_started()
-    before = collections()
-    rows = [[number] for number in range(20_000)]
-    assert collections() == before
-    del rows
-    for _ in range(2 * YOUNG_OBJECTS_MAX):
-        cycle: list[object] = []
-        cycle.append(cycle)
-    assert collections() > before
+    async def main() -> None:
+        pause_collections(LARGE_COMMIT_ROWS - 1)
+        assert gc.isenabled()
+        pause_collections(LARGE_COMMIT_ROWS)
+        assert not gc.isenabled()
+        await until(is_over)
+
+    try:
+        run(main())
+    finally:
+        gc.enable()

@@ -215,7 +215,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     from kvgossip.node.contract.effects import Event
     from kvgossip.runtime.addresses.endpoint import Endpoint
     from kvgossip.runtime.links.websocket import bind
-    from kvgossip.runtime.loop import freeze_what_started
+    from kvgossip.runtime.loop import freeze_what_started, pause_collections
     from kvgossip.runtime.measuring.log import Log, LogHandler
     from kvgossip.runtime.node import Node
     from kvgossip.runtime.settings import SettingsError
@@ -240,7 +240,13 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
 
     stopping.report_hang = report_hang
     try:
-        node = Node(settings, log=log, asked_to_stop=asked_to_stop, api_bound=Endpoint.of(listening))
+        node = Node(
+            settings,
+            log=log,
+            asked_to_stop=asked_to_stop,
+            api_bound=Endpoint.of(listening),
+            on_commit=pause_collections,
+        )
         await node.start()
     except CorruptRowError as error:  # a record that the node needs to start
         log.close()
