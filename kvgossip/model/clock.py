@@ -41,7 +41,7 @@ class NodeClock:
         ]
 
     def with_room_for(self, dots: list[Dot]) -> list[Dot]:
-        """``dots`` without those that lie between the last two ranges of a writer that has the most ranges.
+        """``dots`` without those between the last two ranges of a writer with ``CLOCK_RANGES_MAX`` ranges.
 
         They would be left out, like nearly all dots of a first copy. One that adjoins a range stays.
         """

@@ -172,7 +172,7 @@ class Store(Protocol):
         ...
 
     def scan_places(self, first: int, last: int, *, rows_max: int, after: Key | None) -> list[TreePlace]:
-        """Hash and key of the rows that ``scan_hashes`` returns, at half the cost."""
+        """Hash and key of the rows that ``scan_hashes`` returns, at a lower cost."""
         ...
 
     def scan_ranges(self, bounds: Sequence[tuple[int, int]], *, rows_max: int) -> list[list[HashRow]]:
