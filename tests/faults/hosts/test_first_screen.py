@@ -45,13 +45,13 @@ def test_three_machines_have_the_first_value_and_a_stranger_has_not() -> None:
 
         assert first.run(START).rstrip().endswith("\non")
         second.run(f"{invitation(first.run(INVITE))} &")
-        third.run(f"{invitation(first.run('kvgossip invite'))} &")
+        third.run(f"{invitation(first.run('kvgossip invite'))} > serve.log 2>&1 &")
         third.perform(Step(CHECK, ("converged: all 3 members hold the same",)))
         assert third.run(VALUE).strip() == "on"
         for node in (first, second, third):
             assert '"unencrypted_links": []' in node.run("kvgossip status -o json")
 
-        stranger.run("kvgossip serve --data-dir data --seeds n1,n2,n3 &")
+        stranger.run("kvgossip serve --data-dir data --seeds n1,n2,n3 > serve.log 2>&1 &")
         stranger.perform(Step("kvgossip status", ("kvgossip: not joined…",)))
         assert stranger.run(VALUE).strip() != "on"
 
