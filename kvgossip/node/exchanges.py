@@ -305,6 +305,7 @@ class Exchanges:
         taken = exchange.handle_answer(answer, now.monotonic_ms)
         if isinstance(taken, NodeClock):
             self._staging.stage_clock(taken)  # every difference is settled
+            self.peer_clocks.note(sender, taken, now.monotonic_ms)
         elif taken is not None:
             entries, offers = taken
             is_behind = exchange.is_peer_behind

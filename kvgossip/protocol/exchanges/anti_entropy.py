@@ -232,8 +232,8 @@ class AntiEntropy:
             case Phase.COMPLETE:
                 self.has_settled = True
                 self.completed_count += 1
-                if ended.given_clock is not None:
-                    self.peer_clocks.note(peer, ended.given_clock, now_ms)
+                if ended.common_clock is not None:
+                    self.peer_clocks.note(peer, ended.common_clock, now_ms)
                 self.note_equal(peer, self._began_ms)
                 if ended.roots_differ_at_end and not self._is_repeat and peer in self._targets:
                     self._wanted.setdefault(peer, True)

@@ -190,9 +190,12 @@ class Exchange:
         return self.phase is Phase.SETTLING and self.found_difference
 
     @property
-    def given_clock(self) -> NodeClock | None:
-        """The writes that the peer is known to hold after this session; None unless it has all of ours."""
-        return self._snapshot.clock if self.phase is Phase.COMPLETE and self._may_give_clock else None
+    def common_clock(self) -> NodeClock | None:
+        """The clock that both nodes had committed at the opening; None unless complete with equal clocks.
+
+        A clock that was given to the peer proves nothing: the peer answers before it has committed it.
+        """
+        return self._snapshot.clock if self.phase is Phase.COMPLETE and not self._clocks_differ else None
 
     # -- inputs
 

@@ -1,4 +1,4 @@
-"""What exchanges have shown of the clocks of peers: a lower bound of the writes that each one holds."""
+"""What exchanges have shown of the clocks of peers: a lower bound of what each one has committed."""
 
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.ids import Address

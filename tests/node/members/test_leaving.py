@@ -133,6 +133,26 @@ def test_a_node_waits_only_a_moment_for_a_silent_peer_that_is_known_to_have_ever
     assert leave(two, [], within_ms=GRACE_MS + 300).unshared_count == 0
 
 
+@pytest.mark.parametrize("is_committed", [False, True], ids=["the peer crashes", "the peer commits it"])
+def test_a_clock_that_was_given_to_a_peer_counts_only_once_the_peer_shows_it(is_committed: bool) -> None:
+    """Overwritten writes are in no row, so only the clock hands them over."""
+    one, two = pair()
+    for number in range(4):
+        one.write(kv("a"), b"%d" % number)
+    one = one.crashed(start=2)
+    for _ in range(3_000):
+        run([one, two], 1)
+        if any(isinstance(codec.decode(send.data), m.ClockShared) for send in two.sends):
+            break
+    for send in two.sends:
+        one.receive_bytes(two, send.data)
+    assert two.bodies(kv("a")) == [b"3"]
+    assert two.commits, "the peer has answered before the clock is on its disk"
+    if is_committed:
+        run([one, two], 30_000)
+    assert leave(one, [], within_ms=LEAVE_TIMEOUT_MS).unshared_count == (0 if is_committed else 4)
+
+
 @pytest.mark.parametrize("is_refused", [True, False], ids=["nothing listens", "it is silent"])
 def test_a_node_that_has_never_reached_its_seed_counts_its_writes(is_refused: bool) -> None:
     two = Hand("n2", seeds=["n1"])
