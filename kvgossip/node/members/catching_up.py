@@ -123,6 +123,8 @@ class CatchingUp:
         self._copying: set[Address] = set()
         """Those of them that copy, or copied when they were looked at last."""
         self.stage = self._read_stage()
+        self._is_resumed = self.stage is Stage.COPYING
+        """True if the copy began before a restart. The directory does not say who the guide was."""
         is_behind = self.stage in (Stage.COPYING, Stage.RESTORED)
         known = (peer.member.peer for peer in table.peers.values())
         self._companions = frozenset(known if is_behind else ())
@@ -410,6 +412,8 @@ class CatchingUp:
         """
         if self._has_guide():
             return False
+        if self._may_have_lost_guide():
+            return False
         taken = {peer.member.peer for peer in self._table.live()}
         known = {peer.member.peer for peer in self._table.peers.values()}
         is_early = at_ms < self._since_ms + LOOK_MS or not self._holders <= known
@@ -426,6 +430,18 @@ class CatchingUp:
         address, replica = self._kinship.guide
         peer = self._table.peers.get(replica)
         return self._met.get(address, replica) == replica and not (peer is not None and peer.is_forgotten)
+
+    def _may_have_lost_guide(self) -> bool:
+        """True if this node restarted during its copy, and its guide may still be waiting or out of reach.
+
+        A silent seed that never became a member may be the guide. So may a member that copies, too. That one
+        counts only for ``GIVEN_UP_MS``, or nodes that all restarted would wait for each other for ever.
+        """
+        if not self._is_resumed:
+            return False
+        members = (peer.member.peer for peer in self._table.peers.values())
+        unknown = self._kinship.search.seeds_other_than({self._table.me.peer, *self._met, *members})
+        return bool(unknown) or not self._is_given_up
 
     def _was_empty(self, peer: TrackedMember) -> bool:
         """True if ``peer`` has said that it held nothing when this node looked for data."""

@@ -443,3 +443,37 @@ def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_rest
         hand.replica.handle_connected(other.address, hand.now)
         hand.pump()
     run_until(lambda: all(map(is_ready, again)) and all(map(is_whole, again)), again, 3_000)
+
+
+@pytest.mark.parametrize(
+    ("seeds_of_three", "wait_ms"),
+    [(("n1", "n2"), 2 * GIVEN_UP_MS), (("n2",), GIVEN_UP_MS - 5_000)],
+    ids=["both", "a chain"],
+)
+def test_a_restart_does_not_complete_a_copy_whose_source_never_became_a_member(
+    seeds_of_three: tuple[str, ...], wait_ms: int
+) -> None:
+    """The directory does not say who told the node that there is data."""
+    one = filled()
+    two, three = Hand("n2", seeds=("n1", "n3"), start=3), Hand("n3", seeds=seeds_of_three, start=4)
+    run_until(lambda: "catching-up" in events(two), [one, two], 1_000)
+    run([two, three], 2_000)
+    again = three.crashed(start=5, seeds=seeds_of_three)
+    run([two, again], wait_ms)
+    assert not is_whole(two)
+    assert not is_whole(again)
+    run_until(lambda: is_whole(two) and is_whole(again), [one, two, again], 60_000)
+    assert roots([two, again]) == roots([one])
+
+
+def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> None:
+    one = filled()
+    two = Hand("n2", seeds=("n1", "n3"), start=3, tuning=SLOW)
+    three = Hand("n3", seeds=("n1", "n2"), start=4, tuning=SLOW)
+    run_until(lambda: min(h.store.tree.root.row_count for h in (two, three)) > 0, [one, two, three], 5_000)
+    run([two, three], 1_000)
+    again = [two.crashed(start=5, seeds=("n1", "n3")), three.crashed(start=6, seeds=("n1", "n2"))]
+    run(again, 2 * GIVEN_UP_MS)
+    assert not any(map(is_whole, again))
+    assert again[0].replica.forget(one.replica.members(one.now)[0].member.replica, again[0].now)
+    run_until(lambda: all(map(is_whole, again)), again, 30_000)
