@@ -11,6 +11,8 @@ copies that, and serves after an exchange with a node that has a complete copy i
 
 A node without seeds is alone at once. Its members may be the ones that look for it, so it can still begin to
 copy. Of two nodes that wrote before they met, the one copies that gives way (``node/members/kinship.py``).
+Empty nodes that were cut off from their seeds become whole among themselves. One that has still never held a
+write when it joins a cluster with data copies after all, or it would pass for a complete copy of that data.
 
 ``LOOK_MS`` is too short where seeds are names whose addresses are cached: after a restart of all nodes they
 lead nowhere for half a minute. With ``wait_for_seeds_ms``, a node that has never held a write goes on looking
@@ -69,7 +71,7 @@ class Stage(StrEnum):
 
 
 class CatchingUp:
-    """Whether a node holds what its cluster does. Over for good once it is whole."""
+    """Whether a node holds what its cluster does. Over for good once it is whole and has held a write."""
 
     def __init__(
         self,
@@ -110,6 +112,8 @@ class CatchingUp:
         self._refused_ms = -GIVEN_UP_MS
         """When another node has refused this one last."""
         self._is_given_up = False
+        self._had_joined_data = False
+        """``Kinship.has_joined_data`` when this node was looked at last."""
         self._has_asked_all = False
         """True if no complete copy is in reach, and the others were asked whether this one is as good."""
         self._met: dict[Address, ReplicaId] = {}
@@ -273,8 +277,9 @@ class CatchingUp:
     def look(self, now_ms: int) -> None:
         """See what the time has brought. To be called after every input."""
         self._now_ms = now_ms
-        if self.stage in (Stage.LOOKING, Stage.ALONE) and self._kinship.has_joined_data:
+        if self._kinship.has_joined_data and self._lacks_joined_data():
             self._begin_to_copy("the cluster that this node has joined", now_ms)
+        self._had_joined_data = self._kinship.has_joined_data
         if self.stage is Stage.LOOKING and now_ms >= self._since_ms + LOOK_MS:
             if self._met and self._store.tree.root.row_count and not self._is_founder:  # by a rumor
                 self._holders.update(peer.member.peer for peer in self._table.live())
@@ -335,6 +340,12 @@ class CatchingUp:
         if self.stage is Stage.ALONE:
             return not (self._is_founder or self._store.tree.root.row_count)
         return self.stage is Stage.LOOKING and not self._is_founder
+
+    def _lacks_joined_data(self) -> bool:
+        """True if this node, which has joined a cluster that holds data, must begin to copy that."""
+        if self.stage is Stage.WHOLE:
+            return not (self._had_joined_data or self._kinship.search.was_written)
+        return self.stage in (Stage.LOOKING, Stage.ALONE)
 
     def _silent_seeds(self) -> list[Address]:
         return self._kinship.search.seeds_other_than({self._table.me.peer, *self._met})

@@ -477,3 +477,19 @@ def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> N
     assert not any(map(is_whole, again))
     assert again[0].replica.forget(one.replica.members(one.now)[0].member.replica, again[0].now)
     run_until(lambda: all(map(is_whole, again)), again, 30_000)
+
+
+def test_an_empty_cluster_that_joins_one_with_data_copies_and_is_no_complete_copy() -> None:
+    """Two new nodes were cut off from the start. A third has only heard that there is data."""
+    one = filled()
+    two, three = Hand("n2", seeds=("n1", "n3"), start=3), Hand("n3", seeds=("n1", "n2"), start=4)
+    run([two, three], 3_000)
+    assert is_whole(two)
+    assert is_whole(three)
+    four = Hand("n4", seeds=("n1", "n2", "n3"), start=5)
+    run_until(lambda: "catching-up" in events(four), [one, four], 1_000)
+    new = [two, three, four]
+    run(new, 15_000)
+    assert not any(map(is_ready, new))
+    run_until(lambda: all(map(is_whole, new)), [one, *new], 60_000)
+    assert roots(new) == roots([one])
