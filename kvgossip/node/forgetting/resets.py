@@ -6,6 +6,9 @@ restored node may do so after the tombstone is gone. So each node that collects 
 reading of each part, and applies it to any part that continues across it. The corrected part then replicates
 like any other.
 
+A part that ends before the reading is advanced to it, as the tombstone would have done. Otherwise it would
+hide the record from the later adds of its writer, because only the first part to arrive is corrected.
+
 The records are local. They are in no Merkle tree, need no agreement, and hold up no frontier.
 
 They are bounded: ``BUCKETS`` meta records with ``BUCKET_READINGS`` readings each, 640 KiB in all. A full
@@ -73,6 +76,8 @@ class Resets:
     def _corrected(self, key: Key, part: Part) -> Part:
         name = _name_of(key)
         reset, total = self._bucket(_index_of(name, part.writer)).get((name, part.writer), (0, 0))
+        if part.reset < reset and part.last <= reset:
+            return part._replace(last=reset, total=total, reset=reset, reset_total=total)
         return part._replace(reset=reset, reset_total=total) if part.reset < reset < part.last else part
 
     def _bucket(self, index: int) -> _Bucket:

@@ -50,6 +50,31 @@ def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None
     assert shown(trio, key) == [b"21"] * 3
 
 
+@pytest.mark.parametrize("key", [STR, X])
+@pytest.mark.parametrize("added", [0, 1])
+def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key, added: int) -> None:
+    trio = Trio(1)
+    one, restored, away = trio.nodes
+    trio.change(away, Add(key, 1_000))
+    trio.heal()
+    backup = restored.store.copy()
+    trio.change(away, Add(key, 200))
+    trio.cut_off_and_forget(away)
+    trio.change(one, Write(key, None))
+    trio.advance(COLLECTED_MS)
+    assert one.replica.get(key) is None, "the tombstone is kept"
+    trio.cut = frozenset((restored,))
+    trio.restore(restored, backup)
+    trio.change(restored, Add(key, 30))
+    trio.cut = frozenset((away,))
+    trio.advance(DOWN_MS)
+    assert trio.read(one, key) == trio.read(restored, key) is not None
+    if added:
+        trio.change(away, Add(key, added))
+    come_back(trio)
+    assert shown(trio, key) == [b"%d" % (30 + added)] * 3
+
+
 @pytest.mark.parametrize("is_past", [False, True])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bool) -> None:
