@@ -91,10 +91,14 @@ def dead_tally(parts: Tally, *, before: Stamp | None = None) -> Tally:
 
 def with_add(parts: Tally, dot: Dot, stamp: Stamp, amount: int, *, over: Stamp) -> Tally:
     """The tally after an add. What has a stamp before ``over`` has ended: the part of this writer then begins
-    anew, with a total that goes on from the last one."""
+    anew, with a total that goes on from the last one.
+
+    A dead part is not continued. It may be an older copy that a returning node has brought, and a reset
+    record elsewhere may hold a later total, which the new one would not include.
+    """
     others = [part for part in parts if part.writer != dot.writer]
     mine = next((part for part in parts if part.writer == dot.writer), None)
-    if mine is None:
+    if mine is None or mine.is_dead:
         mine = Part(dot.writer, dot.counter, amount, stamp, dot.counter - 1, 0)
     else:
         (mine,) = dead_tally((mine,), before=over)

@@ -75,6 +75,31 @@ def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key,
     assert shown(trio, key) == [b"%d" % (30 + added)] * 3
 
 
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_forgotten: bool) -> None:
+    trio = Trio(1)
+    one, restored, writer = trio.nodes
+    trio.change(writer, Add(STR, 1_000))
+    trio.heal()
+    backup = restored.store.copy()
+    trio.change(writer, Add(STR, 200))
+    trio.heal()
+    if is_forgotten:  # then it never holds the tombstone, and has no reset record
+        trio.cut_off_and_forget(writer)
+    trio.change(one, Write(STR, None))
+    trio.advance(COLLECTED_MS)
+    come_back(trio)
+    trio.cut = frozenset((restored,))
+    trio.restore(restored, backup)
+    trio.change(restored, Add(STR, 30))
+    trio.cut = frozenset((one,))
+    trio.advance(DOWN_MS)
+    assert shown(trio, STR) == [None, b"30", b"30"]
+    trio.change(writer, Add(STR, 1))
+    come_back(trio)
+    assert shown(trio, STR) == [b"31"] * 3
+
+
 @pytest.mark.parametrize("is_past", [False, True])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bool) -> None:
