@@ -23,7 +23,7 @@ from kvgossip.node.frontiers import Frontiers
 from kvgossip.node.full_disks import is_full
 from kvgossip.node.last_backup import LastBackup
 from kvgossip.node.member_reactions import MemberReactions
-from kvgossip.node.members.catching_up import CatchingUp
+from kvgossip.node.members.catching_up import CatchingUp, Stage
 from kvgossip.node.members.leaving import Leaving
 from kvgossip.node.members.myself import Myself
 from kvgossip.node.members.peers import Peers
@@ -179,6 +179,7 @@ class Machines:
             schedule=exchanges.schedule,
             outbox=outbox,
             has_met=has_met,
+            is_copying=lambda: catching_up.stage is Stage.COPYING,
             read_closed_ms=lambda: forgetting.closed_ms,
             tuning=tuning,
             now_ms=now_ms,

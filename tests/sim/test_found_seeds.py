@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.sim.run import run_seed
+from kvgossip.sim.run import Case, run_case, run_seed
 
 
 @pytest.mark.long
@@ -34,3 +34,8 @@ def test_a_node_that_holds_only_numbers_and_elements_can_be_copied() -> None:
 def test_a_delete_that_has_seen_an_add_has_seen_the_earlier_adds_of_that_writer() -> None:
     """They were in the sum that its node showed, and not in its clock yet."""
     assert run_seed(1767).violation is None
+
+
+def test_new_nodes_that_lose_their_cluster_before_they_have_copied_it_do_not_accept_its_sessions() -> None:
+    """They agreed on a frontier among themselves, whose later number passed for that of the cluster."""
+    assert run_case(Case(1024, windows=(21,), clients=(4,))).violation is None

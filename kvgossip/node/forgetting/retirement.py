@@ -10,6 +10,10 @@ know the later frontier are gone for good, it needs a new one.
 
 So does a cluster in which many new writers have appeared, because watch and session tokens list every writer
 that the frontier does not know.
+
+A node that is still making its first copy does not lead before it has heard of a frontier. It may know only
+other new nodes, and what they agree on would have a later number than the cluster's frontier without
+including it. Sessions rely on that number (``model/tokens/session.py``).
 """
 
 from collections.abc import Callable
@@ -17,7 +21,7 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.model.due import DUE_MAX, TOMBSTONE, due_of_end, due_of_tombstone, tombstone_ms
-from kvgossip.model.frontier import NUMBER_MAX, Frontier
+from kvgossip.model.frontier import FIRST, NUMBER_MAX, Frontier
 from kvgossip.model.ids import Address
 from kvgossip.model.stamp import STAMP_ZERO, stamp_at, stamp_ms
 from kvgossip.node.contract.effects import Now
@@ -78,6 +82,7 @@ class Retirement:
         schedule: AntiEntropy,
         outbox: Outbox,
         has_met: Callable[[], bool],
+        is_copying: Callable[[], bool],
         read_closed_ms: Callable[[], int],
         tuning: Tuning,
         now_ms: int,
@@ -90,6 +95,7 @@ class Retirement:
         self._schedule = schedule
         self._outbox = outbox
         self._has_met = has_met
+        self._is_copying = is_copying
         self._read_closed_ms = read_closed_ms
         self._kept_ms = kept_ms(tuning)
         self._interval_ms = tuning.frontier_interval_ms
@@ -247,6 +253,7 @@ class Retirement:
             and self._next_number() < NUMBER_MAX
             and not self.rounds.is_on
             and self._has_met()
+            and not (self._is_copying() and self._frontiers.number == FIRST.number)
             and all(peer.is_live for peer in waited)
             and self._now.monotonic_ms >= self._moved_ms + patience_ms
         )
