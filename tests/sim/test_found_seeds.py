@@ -39,3 +39,8 @@ def test_a_delete_that_has_seen_an_add_has_seen_the_earlier_adds_of_that_writer(
 def test_new_nodes_that_lose_their_cluster_before_they_have_copied_it_do_not_accept_its_sessions() -> None:
     """They agreed on a frontier among themselves, whose later number passed for that of the cluster."""
     assert run_case(Case(1024, windows=(21,), clients=(4,))).violation is None
+
+
+def test_a_session_ends_at_a_cluster_that_was_founded_on_wiped_disks() -> None:
+    """A session is valid in one cluster only: the frontiers of two clusters cannot be compared."""
+    assert run_case(Case(634, windows=(10, 21, 23, 24))).violation is None

@@ -7,6 +7,10 @@ session: what it has seen may be lost. Now and then a client asks who has its la
 Who reads and writes much soon knows of something that a node lacks which is cut off, and is not served there
 any more. So there are also *readers*, who look at one key from time to time. All that they know may be that
 its value is gone.
+
+A session is valid in one cluster only, and nodes whose disks were wiped may found another one. Their frontier
+can have a later number than the session's without including it. A client that such a node accepts begins a
+new session.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,6 +20,7 @@ from random import Random
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.dot import Dot
+from kvgossip.model.frontier import FIRST, Frontier
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.mv import MvEntry
 from kvgossip.model.secret import ClusterSecret
@@ -23,6 +28,7 @@ from kvgossip.model.tokens.session import Session, decode_session, encode_sessio
 from kvgossip.model.value import Value
 from kvgossip.node.contract.status import Copies
 from kvgossip.node.copies import Goal, Part
+from kvgossip.node.replica import Replica
 from kvgossip.sim.world.checker import Visit
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.history import Operation, Outcome
@@ -48,6 +54,8 @@ class _Visitor:
     only: Key | None = None
     """The key of a reader; None for a client that reads and writes all."""
     token: str = ""
+    frontier: Frontier = FIRST
+    """The latest one in effect at a node that has served this session."""
     read: dict[Key, Register | None] = field(default_factory=dict)
     wrote: dict[Key, Operation] = field(default_factory=dict)
     write_count: int = 0
@@ -59,6 +67,7 @@ class _Visitor:
         """Forget what it has seen: from now on it is another client."""
         self.session_count += 1
         self.token, self.refusal_count = "", 0
+        self.frontier = FIRST
         self.read.clear()
         self.wrote.clear()
 
@@ -120,6 +129,9 @@ class Visitors:
             self._pause(visitor)
             return
         visitor.refusal_count = 0
+        if self._is_foreign(visitor.frontier, node.replica):
+            visitor.begin_anew()
+            session = Session()
         try:
             entry = self._read(visitor, session, node, key)
         except CorruptRowError:  # the client is answered 500
@@ -129,6 +141,12 @@ class Visitors:
             self._write(visitor, node, key, entry)
         else:
             self._pause(visitor)
+
+    def _is_foreign(self, frontier: Frontier, replica: Replica) -> bool:
+        """True if ``replica`` lacks writes of ``frontier``, and has a later one of another cluster."""
+        if replica.frontier.name <= frontier.name or replica.clock.includes(frontier.seen):
+            return False
+        return self._cluster.agreed_in[replica.frontier.name] != self._cluster.agreed_in[frontier.name]
 
     def _read(self, visitor: _Visitor, session: Session, node: SimNode, key: Key) -> Register | None:
         assert node.replica is not None
@@ -167,6 +185,8 @@ class Visitors:
         """``node`` has shown ``dots``."""
         replica = node.replica
         assert replica is not None
+        if replica.frontier.name > visitor.frontier.name:
+            visitor.frontier = replica.frontier
         after = replica.go_on(session, dots)
         if after is not session or not visitor.token:
             visitor.token = encode_session(self._secret, after, replica.frontier)

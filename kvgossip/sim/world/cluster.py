@@ -58,6 +58,8 @@ class Cluster:
         """(node, event): how often the node may still log it, because of injected faults."""
         self.copied: set[str] = set()
         """Nodes whose directory was replaced by a copy, or copied for another node."""
+        self.agreed_in: dict[int, str] = {}
+        """By the name of a frontier: the identity of the cluster in which it first took effect."""
         self.follows_advice = False
         """True once an operator joins the clusters that a node says to be two."""
         self._network: SimNetwork | None = None
@@ -179,6 +181,8 @@ class Cluster:
                         self._show(node, replica, key, dots)
                 case Notify(Event() as event):
                     self._take_event(node, event)
+        if replica.frontier.name not in self.agreed_in:
+            self.agreed_in[replica.frontier.name] = replica.status().cluster_id
         if node.is_waiting is not replica.is_catching_up:
             node.is_waiting = replica.is_catching_up
             if not node.is_waiting:
