@@ -127,6 +127,13 @@ def test_convergence_is_broken_by_a_value_and_by_a_delete_that_nobody_wrote() ->
             story.disk(1, {KV: kv(A1, 10, body)}, A1)
 
 
+def test_convergence_is_broken_by_a_tombstone_in_the_place_of_a_value_that_nobody_deleted() -> None:
+    story = Story(Convergence)
+    story.write(1, KV, b"a", kv(A1, 10, b"a"))
+    with broken("Convergence"):
+        story.disk(2, {KV: kv(A1, 10, None)}, A1)
+
+
 # -- AckedWritesSurvive
 
 

@@ -44,3 +44,9 @@ def test_new_nodes_that_lose_their_cluster_before_they_have_copied_it_do_not_acc
 def test_a_session_ends_at_a_cluster_that_was_founded_on_wiped_disks() -> None:
     """A session is valid in one cluster only: the frontiers of two clusters cannot be compared."""
     assert run_case(Case(634, windows=(10, 21, 23, 24))).violation is None
+
+
+@pytest.mark.long
+def test_the_checkers_allow_a_tombstone_in_the_place_of_a_value_whose_delete_was_forgotten() -> None:
+    """A second cluster had kept the value, and brought it along when the two were merged."""
+    assert run_seed(634).violation is None

@@ -55,6 +55,8 @@ class Convergence(Checker):
         """Check that a client asked for this write and was not refused."""
         if self._ledger.expired_value(write) is not None:
             return  # ``LiveValuesStay`` checks whether that was right
+        if self._ledger.is_grave(write):
+            return
         if write.value is None:
             asked = [op for op in self._history.of_key(write.key) if op.is_delete or self._came_expired(op)]
             asked = [operation for operation in asked if self._may_be(operation, write)]

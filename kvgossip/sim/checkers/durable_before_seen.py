@@ -65,7 +65,8 @@ class DurableBeforeSeen(Checker):
                     raise self.fail(
                         f"{durable.node} holds {write.dot} of {change.key!r} before its issuer does"
                     )
-                if not write.same_as(issued) and self._ledger.expired_value(write) is None:
+                is_same = write.same_as(issued) or self._ledger.is_grave(write)
+                if not is_same and self._ledger.expired_value(write) is None:
                     raise self.fail(f"{write.dot} names {issued}, and at {durable.node} {write}")
             if isinstance(change.written, MvEntry):
                 self._check_issued(durable.node, change.written.cover.last_dots())

@@ -232,6 +232,24 @@ class Ledger:
             return None
         return issued.value if (issued.key, issued.stamp) == (write.key, write.stamp) else None
 
+    def is_grave(self, write: DiskWrite) -> bool:
+        """True if ``write`` is a tombstone in the place of a value whose delete was forgotten.
+
+        A node makes one when it fetches that value from a peer that has missed the delete
+        (``model/verdict.py``).
+        """
+        issued = self.writes.get(write.dot)
+        if (
+            write.value is not None
+            or issued is None
+            or (issued.key, issued.stamp) != (write.key, write.stamp)
+        ):
+            return False
+        return issued.value is not None and any(
+            holds_or_supersedes(tombstone, issued.dot, issued.stamp, issued.value)
+            for tombstone, _ in self._removed.get(write.key, ())
+        )
+
     def holds_dot(self, dot: Dot) -> bool:
         """True if ``dot`` was ever durable at the node that issued it."""
         return self._issued.covers(dot)
