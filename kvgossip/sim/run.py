@@ -1,8 +1,8 @@
 """One run of one seed: a cluster under writes and faults, which must converge once it is healed.
 
-The seed draws everything: the number of nodes, their clocks and settings, the keys, the clients and the
-faults. When the faults end, a connected core of nodes is healed first and must converge alone. Then all other
-nodes are healed, and must converge with it.
+The seed draws everything: the number of nodes, their zones, clocks and settings, the keys, the clients and
+the faults. When the faults end, a connected core of nodes is healed first and must converge alone. Then all
+other nodes are healed, and must converge with it.
 
 A quarter of the seeds run with the default settings. The others draw many of them anew, often far below
 the default: with fifty keys at most, only small limits reach the deep parts of the tree and the chunked
@@ -62,7 +62,7 @@ from kvgossip.sim.faults.plan import (
 from kvgossip.sim.faults.siege import Siege
 from kvgossip.sim.faults.storms import RUN_US, WORK_US, draw_storms
 from kvgossip.sim.world.checker import Checker, Violation
-from kvgossip.sim.world.clock import SimClock
+from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.disk_view import DiskView
@@ -70,9 +70,11 @@ from kvgossip.sim.world.fault import Fault, Injected
 from kvgossip.sim.world.history import Operation, Outcome
 from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.reads import do_reads_agree
 from kvgossip.sim.world.register import Register
-from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
+from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
+from kvgossip.sim.world.zones import draw_layout
 from kvgossip.store.memory import MemoryStore
 
 CHECKERS: tuple[type[Checker], ...] = (
@@ -136,6 +138,8 @@ class Case:
     clients: tuple[int, ...] | None = None
     writes_each: int | None = None
     nodes: int | None = None
+    zones: int | None = None
+    """How many zones the run starts with; 0 for none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +177,11 @@ class Report:
     """From the heal of all to convergence."""
     trace: str
     violation: Violation | None
+    zone_count: int = 0
+    core_reads_s: float | None = None
+    """From the heal of the core until its nodes answer all reads alike. None in results of older versions."""
+    reads_s: float | None = None
+    """The same for all nodes, from the heal of all."""
 
 
 def run_seed(seed: int, write_trace: Callable[[str], None] | None = None) -> Report:
@@ -201,6 +210,8 @@ class Simulation:
         self._tuning = _draw_tuning(rng)
         self._wall_tick_ms = rng.choice((1, 16, 1_000))
         network = SimNetwork(self._scheduler, self._rng("network"), self.cluster.deliver, self._injected)
+        self._layout = draw_layout(self._rng("regions"), case.nodes or count, case.zones)
+        network.line = None if self._layout is None else self._layout.line
         checkers = [checker(self.cluster.history, self.cluster.ledger) for checker in CHECKERS]
         self.cluster.build(network, (), checkers)
         for _ in range(case.nodes or count):
@@ -243,6 +254,8 @@ class Simulation:
         self.healed_us = 0
         """When everything was healed; 0 until then."""
         self._settled_us = 0
+        self._core_reads_us = 0
+        self._reads_us = 0
 
     def run(self) -> Report:
         violation = None
@@ -274,7 +287,9 @@ class Simulation:
         clock = SimClock(rng.randrange(-200, 201), rng.randrange(-20, 21), self._wall_tick_ms)
         address = _address(i)
         seeds = tuple(other for other in self._seeds if other != address)
-        return SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, self._rng(f"node {i}"))
+        zone = "" if self._layout is None else self._layout.zone_of(i, self._rng(f"zone of node {i}"))
+        node_rng = self._rng(f"node {i}")
+        return SimNode(name, address, seeds, self._tuning, self._secret, clock, disk, node_rng, zone=zone)
 
     def _work(self) -> None:
         """Start the nodes, then let clients and faults work on them."""
@@ -302,7 +317,7 @@ class Simulation:
         self._archivists.stop()
         self._settle_core()
         self.healed_us = self._scheduler.now_us
-        self._wait_for(self.cluster.nodes)
+        self._reads_us = self._time_reads(self.cluster.nodes)
         self._settled_us = self._scheduler.now_us
         self._trace.note(self._settled_us, "world", "settled")
         self._scheduler.run_until(max(self._settled_us + QUIET_US, RUN_US))
@@ -320,19 +335,35 @@ class Simulation:
         self._core_count = len(siege.core)
         siege.begin()
         began_us = self._scheduler.now_us
-        if not self._wait_for(siege.core):
+        self._core_reads_us = self._time_reads(siege.core)
+        if not self._has_converged(siege.core):
             names = " ".join(node.name for node in siege.core)
             raise Violation("Convergence", f"{names} are connected and did not converge by themselves")
         self._core_settled_us = self._scheduler.now_us - began_us
         self._scheduler.run_until(self._scheduler.now_us + rng.randrange(SIEGE_US_MAX))
         siege.end()
 
-    def _wait_for(self, nodes: Sequence[SimNode]) -> bool:
+    def _time_reads(self, nodes: Sequence[SimNode]) -> int:
+        """Run until ``nodes`` agree, or the time is up. Returns how long their reads differed."""
+        began_us = agreed_us = self._scheduler.now_us
+
+        def compare_reads() -> None:
+            nonlocal agreed_us
+            now_us = self._scheduler.now_us
+            if not do_reads_agree(nodes, EPOCH_MS + now_us // MS):
+                agreed_us = now_us + STEP_US
+
+        self._wait_for(nodes, compare_reads)
+        return agreed_us - began_us
+
+    def _wait_for(self, nodes: Sequence[SimNode], before_step: Action | None = None) -> bool:
         """Run until ``nodes`` agree. False if they do not in time."""
         end_us = self._scheduler.now_us + SETTLE_US_MAX
         while not self._has_converged(nodes):
             if self._scheduler.now_us >= end_us:
                 return False
+            if before_step is not None:
+                before_step()
             self._step()
         return True
 
@@ -456,6 +487,9 @@ class Simulation:
             settled_s=(self._settled_us - self.healed_us) / SECOND,
             trace=self._trace.digest(),
             violation=violation,
+            zone_count=len({node.zone for node in self.cluster.nodes if node.zone}),
+            core_reads_s=self._core_reads_us / SECOND,
+            reads_s=self._reads_us / SECOND,
         )
 
 

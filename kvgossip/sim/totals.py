@@ -51,6 +51,9 @@ class Totals:
         self._simulated_s = 0.0
         self._core_s: list[float] = []
         self._settled_s: list[float] = []
+        self._core_reads_s: list[float] = []
+        self._reads_s: list[float] = []
+        self._zoned_count = 0
 
     @property
     def broken_count(self) -> int:
@@ -66,6 +69,10 @@ class Totals:
         self._simulated_s += report.simulated_s
         self._core_s.append(report.core_settled_s)
         self._settled_s.append(report.settled_s)
+        if report.core_reads_s is not None and report.reads_s is not None:
+            self._core_reads_s.append(report.core_reads_s)
+            self._reads_s.append(report.reads_s)
+        self._zoned_count += report.zone_count > 0
         self._counts["writes"] += report.operation_count
         self._counts["concurrent"] += report.concurrent_count
         self._counts["conditional"] += report.conditional_count
@@ -89,12 +96,16 @@ class Totals:
             f"injected, in how many seeds: {faults or 'nothing'}\n"
             f"untested, because no seed reached them: {', '.join(untested) or 'none'}\n"
             f"{counts}\n"
+            f"{self._zoned_count} of {self.seed_count} seeds had zones\n"
+            f"seconds after the heal of the core: {_agreement(self._core_s, self._core_reads_s)}\n"
+            f"seconds after the heal of all: {_agreement(self._settled_s, self._reads_s)}\n"
             f"{hours:.1f} simulated hours, {self._simulated_s / max(real_s, 0.001):.0f} in one of real time\n"
             f"{self.seed_count - self.broken_count} of {self.seed_count} seeds kept every promise"
         )
 
     def figures(self, command: str, where: Figures, real_s: float) -> Figures:
         """The sums as JSON. ``where``: the machine and the commit."""
+        reads = {"core_reads_s": self._core_reads_s, "reads_s": self._reads_s}
         return {
             "command": command,
             "environment": where,
@@ -110,6 +121,8 @@ class Totals:
             },
             "core_settled_s": _spread(self._core_s),
             "settled_s": _spread(self._settled_s),
+            "seeds_with_zones": self._zoned_count,
+            **{name: _spread(values) for name, values in reads.items() if values},
         }
 
 
@@ -133,6 +146,7 @@ def page(figures: Figures) -> str:
         " nodes.",
         f"* Simulated seconds until the core converged after it was healed: {core}.",
         f"* Simulated seconds until all nodes converged after the final heal: {settled}.",
+        *_optional_lines(figures),
         "",
         "| workload | count |",
         "|---|---|",
@@ -146,6 +160,28 @@ def page(figures: Figures) -> str:
         seeds_with = counts["seeds"] or "**untested**"
         lines.append(f"| {name} | {counts['injected']} | {seeds_with} |")
     return "\n".join([*lines, ""])
+
+
+def _optional_lines(figures: Figures) -> list[str]:
+    """The lines for figures that the sweeps of older versions lack."""
+    lines = []
+    if "core_reads_s" in figures:
+        lines += [
+            "* Converged means that Merkle roots and node clocks agree. Reads agree sooner if the nodes"
+            " differ only in tombstones,\n  expired values or clocks.",
+            f"* Simulated seconds until reads agreed in the core: {_spread_text(figures['core_reads_s'])}.",
+            f"* Simulated seconds until reads agreed on all nodes: {_spread_text(figures['reads_s'])}.",
+        ]
+    if figures.get("seeds_with_zones"):
+        lines.append(
+            f"* Seeds with two or three zones, connected by slow links: {figures['seeds_with_zones']}."
+        )
+    return lines
+
+
+def _agreement(roots_s: list[float], reads_s: list[float]) -> str:
+    reads = _spread_text(_spread(reads_s)) if reads_s else "not measured"
+    return f"roots agree: {_spread_text(_spread(roots_s))}; reads agree: {reads}"
 
 
 def _spread(values: list[float]) -> dict[str, float]:

@@ -15,7 +15,7 @@ def test_nodes_that_join_a_cluster_together_do_not_take_each_other_for_complete(
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [53, 57])
 def test_the_checkers_allow_a_directory_that_was_put_back_and_a_value_that_came_expired(seed: int) -> None:
-    assert run_seed(seed).violation is None
+    assert run_case(Case(seed, zones=0)).violation is None
 
 
 @pytest.mark.long

@@ -7,8 +7,8 @@ import pytest
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address
 from kvgossip.sim.world.fault import Fault, Injected
-from kvgossip.sim.world.network import STRANGE_FRAMES, SimNetwork
-from kvgossip.sim.world.scheduler import SECOND, Scheduler
+from kvgossip.sim.world.network import STRANGE_FRAMES, Line, SimNetwork
+from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
 from kvgossip.wire.codec import decode, encode
 from kvgossip.wire.messages import RumorAnswer
 
@@ -77,6 +77,45 @@ def test_a_narrow_link_carries_so_many_bytes_and_drops_what_would_wait_too_long(
     assert 0 < len(arrived) < 200
     assert sum(len(str(number)) for number in arrived) <= 50 * 4 + 3
     assert wire.injected[Fault.NARROW] > 0
+
+
+def test_the_queue_of_a_narrow_link_does_not_outlast_the_fault() -> None:
+    wire = Wire()
+    wire.network.quality.bytes_per_s = 50
+    frames = [b"first", bytes(1_000)]
+    assert all(wire.network.send(A, B, frame) for frame in frames)
+    wire.network.widen()
+    wire.network.send(A, B, b"last")
+    wire.scheduler.run_until(5 * MS)
+    assert [data for _, _, data in wire.arrived] == [*frames, b"last"]
+    wire.scheduler.run_until(60 * SECOND)
+    assert len(wire.arrived) == 3
+
+
+def two_zones() -> Wire:
+    """A and B are in one zone, and C in another. The line takes a second for 1,000 bytes."""
+    wire = Wire()
+    wire.network.zones = {A: "a", B: "a", C: "c"}
+    wire.network.line = Line(delay_us=100 * MS, bytes_per_s=1_000)
+    return wire
+
+
+def test_all_nodes_of_a_zone_share_the_line_to_another_zone() -> None:
+    wire = two_zones()
+    for link in ((A, C), (B, C), (C, A), (A, B)):
+        wire.network.send(*link, bytes(1_000), is_bulk=True)
+    for at_ms, expected in ((1_099, {(A, B)}), (1_105, {(A, C), (C, A)}), (2_099, set()), (2_105, {(B, C)})):
+        wire.scheduler.run_until(at_ms * MS)
+        assert {frame[:2] for frame in wire.arrived} == expected
+        wire.arrived.clear()
+
+
+def test_control_frames_overtake_on_a_line_and_a_full_line_drops_only_bulk_frames() -> None:
+    wire = two_zones()
+    assert [wire.network.send(A, C, bytes(3_000), is_bulk=True) for _ in range(3)] == [True, True, False]
+    assert wire.network.send(A, C, b"ping")
+    wire.scheduler.run_until(10 * SECOND)
+    assert [len(data) for _, _, data in wire.arrived] == [4, 3_000, 3_000]
 
 
 def test_a_message_of_a_later_version_has_a_field_more_and_is_read_all_the_same() -> None:

@@ -32,6 +32,18 @@ def test_a_broken_seed_is_counted_and_named_on_the_page() -> None:
     assert f"{2 * report.simulated_s / 10.0:.0f} times real time." in text
 
 
+def test_reads_and_zones_are_reported_unless_the_results_are_too_old_to_have_them() -> None:
+    report = run_case(Case(3, windows=(), clients=(0,), writes_each=5, nodes=3))
+    new, old = Totals(), Totals()
+    new.add(replace(report, zone_count=2, core_settled_s=9.0, core_reads_s=1.5))
+    old.add(replace(report, core_reads_s=None, reads_s=None))
+    assert "1 of 1 seeds had zones" in new.text(1.0)
+    assert "roots agree: median 9.0, p99 9.0, greatest 9.0; reads agree: median 1.5," in new.text(1.0)
+    assert "reads agreed in the core: median 1.5, p99 1.5" in page(new.figures("", {}, 1.0))
+    assert "reads agree: not measured" in old.text(1.0)
+    assert "reads agreed" not in page(old.figures("", {}, 1.0))
+
+
 def test_a_report_is_written_where_the_command_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     part = ["--windows", "none", "--clients", "0", "--writes", "5"]

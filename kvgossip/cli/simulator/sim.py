@@ -260,14 +260,16 @@ def _words_of_check(arguments: argparse.Namespace) -> list[str]:
 
 def _line(report: "Report") -> str:
     state = "ok    " if report.violation is None else "BROKEN"
+    zones = f" in {report.zone_count} zones" if report.zone_count else ""
     return (
-        f"seed {report.case.seed} {state} {report.node_count} nodes, {report.operation_count} writes"
+        f"seed {report.case.seed} {state} {report.node_count} nodes{zones}, {report.operation_count} writes"
         f" ({report.concurrent_count} concurrent, {report.conditional_count} conditional,"
         f" {report.covering_delete_count} deletes of a value, {report.alone_count} on a node alone,"
         f" {report.erased_count} erased), {report.read_count} reads,"
         f" {report.broken_exchange_count} exchanges broken; {_faults(report)};"
         f" {report.simulated_s:.0f} s simulated, a core of {report.core_count} converged in"
-        f" {report.core_settled_s:.1f} s, all {report.settled_s:.1f} s after the heal;"
+        f" {report.core_settled_s:.1f} s (reads agreed in {report.core_reads_s:.1f} s),"
+        f" all {report.settled_s:.1f} s after the heal;"
         f" trace {report.trace[:8]}"
     )
 

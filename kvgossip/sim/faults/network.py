@@ -58,7 +58,7 @@ class NetworkFaults:
 
     def _narrow(self, rng: Random, duration_us: int) -> Action:
         self._cluster.network.quality.bytes_per_s = rng.choice((2_000, 8_000, 32_000))
-        return partial(setattr, self._cluster.network.quality, "bytes_per_s", None)
+        return self._cluster.network.widen
 
     def _partition(self, fault: Fault, rng: Random, duration_us: int) -> Action:
         """Cut some nodes off from the others: in both directions, or in one."""

@@ -93,6 +93,7 @@ class Cluster:
         """Add a new node, without starting it."""
         self.nodes.append(node)
         self._by_address[node.address] = node
+        self.network.zones[node.address] = node.zone
 
     def up_nodes(self) -> list[SimNode]:
         return [node for node in self.nodes if node.is_up]
@@ -286,7 +287,7 @@ class Cluster:
         receiver = self._by_address[send.to]
         for checker in self.checkers:
             checker.on_sent(node.name, contents, receiver.name)
-        if not self.network.send(node.address, send.to, send.data):
+        if not self.network.send(node.address, send.to, send.data, is_bulk=send.is_bulk):
             self._connections.time_out(node, self._by_address[send.to])
 
     def connect(self, one: SimNode, other: SimNode) -> None:

@@ -2,21 +2,27 @@
 
 Frames on a link arrive in order, as on a connection, unless they are reordered on purpose. A *cut* link
 drops everything silently, even what was on its way, as an iptables DROP does. Cuts may overlap: each one is
-counted and undone separately. A *narrow* network limits the bytes per second of each link, and drops frames
-that would wait too long.
+counted and undone separately.
+
+Nodes may be placed in zones. All frames from one zone to another share one ``Line``, with its delay and its
+bandwidth. Bulk frames queue for it, and control frames overtake them, as in the send queue of a real link.
+
+A *narrow* network is a fault. It limits the bytes per second of each link, or of each line between zones, and
+drops frames that would wait too long. When the fault ends, the frames that still wait are sent at once.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
+from typing import NamedTuple
 
 import msgpack
 
 from kvgossip.model.ids import Address
 from kvgossip.sim.world.fault import Fault, Injected
-from kvgossip.sim.world.scheduler import MS, Scheduler
+from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
 from kvgossip.wire.codec import all_fields, decode_frame, encode
 
 Link = tuple[Address, Address]
@@ -28,7 +34,7 @@ OnFrame = Callable[[Address, Address, bytes, int | None], None]
 PAST_MAX = 1_000
 """Frames kept for replay."""
 QUEUE_US = 4_000 * MS
-"""How long a frame may wait for a narrow link."""
+"""How long a frame may wait for a narrow link, or for a line between zones."""
 STRANGE_FRAMES = (b"\x01\x92\x7b\xc0", b"\x02\x92\x01\xc0", b"\x01\x93\xcc\xc8\x01\x90")
 """Message types 123 and 200 of this wire version, and a message of version 2."""
 LATE_US = 5_000 * MS
@@ -54,11 +60,36 @@ class Quality:
     bytes_per_s: int | None = None
 
 
+class Line(NamedTuple):
+    """What connects two zones, in each direction."""
+
+    delay_us: int
+    bytes_per_s: int
+
+
+class _Frame(NamedTuple):
+    source: Address
+    target: Address
+    data: bytes
+    is_bulk: bool
+
+
+@dataclass(slots=True)
+class _NarrowQueue:
+    frames: deque[_Frame] = field(default_factory=deque)
+    free_us: int = 0
+    """When the last of them will have been sent."""
+
+
 class SimNetwork:
     """All links between the nodes of a cluster."""
 
     def __init__(self, scheduler: Scheduler, rng: Random, deliver: Deliver, injected: Injected) -> None:
         self.quality = Quality()
+        self.zones: dict[Address, str] = {}
+        """The zone of each node that has one."""
+        self.line: Line | None = None
+        """None if zones are as close to each other as the nodes of one zone."""
         self.frame_count = 0
         self.byte_count = 0
         self.on_frame: OnFrame | None = None
@@ -68,12 +99,15 @@ class SimNetwork:
         self._deliver = deliver
         self._injected = injected
         self._cuts: dict[Link, list[Fault]] = {}
-        self._last_us: dict[Link, int] = {}
-        self._free_us: dict[Link, int] = {}
-        """When a narrow link will have sent all that it was given."""
+        self._last_us: dict[tuple[Address, Address, bool], int] = {}
+        """The latest arrival on each link. Between zones, bulk frames (True) have an order of their own."""
+        self._narrow: dict[tuple[str, str], _NarrowQueue] = {}
+        """By link, or by pair of zones."""
+        self._line_free_us: dict[tuple[str, str], int] = {}
+        """When the line from one zone to another will have sent all that it was given."""
         self._past: deque[tuple[Address, Address, bytes]] = deque(maxlen=PAST_MAX)
 
-    def send(self, source: Address, target: Address, data: bytes) -> bool:
+    def send(self, source: Address, target: Address, data: bytes, *, is_bulk: bool = False) -> bool:
         """Take a frame. False if a cut or a full queue dropped it: a real sender learns it by a time-out."""
         self.frame_count += 1
         self.byte_count += len(data)
@@ -85,21 +119,23 @@ class SimNetwork:
             self._injected[Fault.LOSS] += 1
             self._show(source, target, data, None)
             return True
-        if quality.bytes_per_s is not None and self._is_overflowing((source, target), len(data)):
-            self._show(source, target, data, None)
-            return False
-        if source in quality.later and 0x90 <= data[1] < 0x9F:
-            self._injected[Fault.STRANGE] += 1
-            data = _with_extra_field(data)
-        self._carry(source, target, data, self._arrival_us((source, target)))
-        self._past.append((source, target, data))
-        if quality.replay and rng.random() < quality.replay:
-            self._replay()
-        if quality.duplication and rng.random() < quality.duplication:
-            self._injected[Fault.DUPLICATION] += 1
-            late_us = LATE_US if rng.random() < 0.1 else 200 * MS
-            self._carry(source, target, data, self._scheduler.now_us + rng.randrange(late_us))
-        return True
+        frame = _Frame(source, target, data, is_bulk)
+        if not self._is_line_full(frame):
+            if quality.bytes_per_s is None:
+                self._transmit(frame)
+                return True
+            if self._enqueue(frame, quality.bytes_per_s):
+                return True
+        self._show(source, target, data, None)
+        return False
+
+    def widen(self) -> None:
+        """End the fault of a narrow network, and send the frames that were waiting."""
+        self.quality.bytes_per_s = None
+        queues, self._narrow = self._narrow, {}
+        for queue in queues.values():
+            while queue.frames:
+                self._transmit(queue.frames.popleft())
 
     def cut(self, links: Iterable[Link], fault: Fault) -> None:
         for link in links:
@@ -124,7 +160,22 @@ class SimNetwork:
         """Deliver a frame that ``source`` never sent."""
         if not self._is_dropped(source, target):
             self._injected[fault] += 1
-            self._carry(source, target, data, self._arrival_us((source, target)))
+            self._carry(source, target, data, self._arrival_us(_Frame(source, target, data, is_bulk=False)))
+
+    def _transmit(self, frame: _Frame) -> None:
+        quality, rng = self.quality, self._rng
+        source, target, data, _ = frame
+        if source in quality.later and 0x90 <= data[1] < 0x9F:
+            self._injected[Fault.STRANGE] += 1
+            data = _with_extra_field(data)
+        self._carry(source, target, data, self._arrival_us(frame))
+        self._past.append((source, target, data))
+        if quality.replay and rng.random() < quality.replay:
+            self._replay()
+        if quality.duplication and rng.random() < quality.duplication:
+            self._injected[Fault.DUPLICATION] += 1
+            late_us = LATE_US if rng.random() < 0.1 else 200 * MS
+            self._carry(source, target, data, self._scheduler.now_us + rng.randrange(late_us))
 
     def _replay(self) -> None:
         source, target, data = self._rng.choice(self._past)
@@ -132,20 +183,46 @@ class SimNetwork:
             self._injected[Fault.REPLAY] += 1
             self._carry(source, target, data, self._scheduler.now_us + self._rng.randrange(2 * MS))
 
-    def _is_overflowing(self, link: Link, size: int) -> bool:
-        """Put a frame into the queue of a narrow link; True if there is no room for it."""
-        assert self.quality.bytes_per_s is not None
+    def _enqueue(self, frame: _Frame, bytes_per_s: int) -> bool:
+        """Put a frame into the queue of a narrow link. False if there is no room for it."""
+        queue = self._narrow.setdefault(self._crossed(frame) or (frame.source, frame.target), _NarrowQueue())
         now_us = self._scheduler.now_us
-        begins_us = max(now_us, self._free_us.get(link, 0))
+        begins_us = max(now_us, queue.free_us)
         self._injected[Fault.NARROW] += begins_us > now_us
         if begins_us - now_us > QUEUE_US:
-            return True
-        self._free_us[link] = begins_us + size * 1_000_000 // self.quality.bytes_per_s
-        return False
+            return False
+        queue.free_us = begins_us + len(frame.data) * SECOND // bytes_per_s
+        queue.frames.append(frame)
+        self._scheduler.at(queue.free_us, partial(self._dequeue, queue))
+        return True
 
-    def _arrival_us(self, link: Link) -> int:
+    def _dequeue(self, queue: _NarrowQueue) -> None:
+        if queue.frames:  # else the fault has ended
+            self._transmit(queue.frames.popleft())
+
+    def _crossed(self, frame: _Frame) -> tuple[str, str] | None:
+        """The zones from which and to which a frame goes; None if it does not use a line."""
+        if self.line is None:
+            return None
+        zones = self.zones.get(frame.source, ""), self.zones.get(frame.target, "")
+        return None if zones[0] == zones[1] else zones
+
+    def _is_line_full(self, frame: _Frame) -> bool:
+        zones = self._crossed(frame) if frame.is_bulk else None
+        return zones is not None and self._line_free_us.get(zones, 0) > self._scheduler.now_us + QUEUE_US
+
+    def _cross(self, frame: _Frame, zones: tuple[str, str]) -> int:
+        """Send a frame over the line between two zones. Returns when it reaches the other end."""
+        assert self.line is not None
+        now_us, takes_us = self._scheduler.now_us, len(frame.data) * SECOND // self.line.bytes_per_s
+        free_us = self._line_free_us[zones] = max(now_us, self._line_free_us.get(zones, 0)) + takes_us
+        return (free_us if frame.is_bulk else now_us + takes_us) + self.line.delay_us
+
+    def _arrival_us(self, frame: _Frame) -> int:
         quality, rng = self.quality, self._rng
-        at_us = max(self._scheduler.now_us, self._free_us.get(link, 0)) + rng.randrange(*quality.delay_us)
+        zones = self._crossed(frame)
+        at_us = self._scheduler.now_us if zones is None else self._cross(frame, zones)
+        at_us += rng.randrange(*quality.delay_us)
         if quality.tail and rng.random() < quality.tail:
             self._injected[Fault.DELAY] += 1
             least_us, most_us = quality.tail_us
@@ -153,8 +230,13 @@ class SimNetwork:
         if quality.reorder and rng.random() < quality.reorder:
             self._injected[Fault.REORDER] += 1
             return at_us + rng.randrange(50 * MS)
-        at_us = max(at_us, self._last_us.get(link, 0))
-        self._last_us[link] = at_us
+        source, target = frame.source, frame.target
+        is_queued = frame.is_bulk and zones is not None
+        last_us = self._last_us
+        at_us = max(
+            at_us, last_us.get((source, target, False), 0), last_us.get((source, target, is_queued), 0)
+        )
+        last_us[source, target, is_queued] = at_us
         return at_us
 
     def _carry(self, source: Address, target: Address, data: bytes, at_us: int) -> None:

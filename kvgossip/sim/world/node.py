@@ -32,6 +32,7 @@ class SimNode:
     rng: Random
     called: str = ""
     """What people call it, if not ``name``."""
+    zone: str = ""
     replica: Replica | None = None
     start_count: int = 0
     is_started: bool = False
@@ -72,6 +73,7 @@ class SimNode:
             f"{self.name}:7700",
             self.seeds,
             self.tuning,
+            zone=self.zone,
             announces_visible=True,
         )
         self.replica = Replica(

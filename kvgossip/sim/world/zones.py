@@ -1,0 +1,43 @@
+"""Zones: where the nodes of a run are, and what connects the zones.
+
+About a third of the seeds have two or three zones. Every zone starts with at least one node, and many have
+only one. A node that is added later goes to any of three zones, so it may also be the first node of a new
+one. A node keeps its zone when it is restarted, wiped or restored.
+"""
+
+from dataclasses import dataclass
+from random import Random
+
+from kvgossip.sim.world.network import Line
+from kvgossip.sim.world.scheduler import MS
+
+ZONES = ("a", "b", "c")
+ZONED_SHARE = 1 / 3
+DELAYS_US = (1 * MS, 20 * MS, 75 * MS)
+BYTES_PER_S = (125_000, 1_250_000)
+"""1 and 10 Mbit/s."""
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """The zones of the nodes that a run starts with, and the line between any two zones."""
+
+    zones: tuple[str, ...]
+    line: Line
+
+    def zone_of(self, number: int, rng: Random) -> str:
+        """The zone of the node with this number; it is drawn for a node that is added later."""
+        return self.zones[number] if number < len(self.zones) else rng.choice(ZONES)
+
+
+def draw_layout(rng: Random, node_count: int, zone_count: int | None = None) -> Layout | None:
+    """Draw the zones of a run, or None for a run without. ``zone_count`` overrides the drawn number."""
+    is_zoned, drawn_count = rng.random() < ZONED_SHARE, rng.choice((2, 2, 3))
+    if zone_count is None:
+        zone_count = drawn_count if is_zoned else 0
+    if not zone_count:
+        return None
+    names = ZONES[: min(zone_count, node_count)]
+    zones = [*names, *rng.choices(names, k=node_count - len(names))]
+    rng.shuffle(zones)
+    return Layout(tuple(zones), Line(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
