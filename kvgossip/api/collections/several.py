@@ -41,6 +41,7 @@ from kvgossip.runtime.node import Node
 CHANGES_MAX = 1_000
 DELETED_TOGETHER = 500
 """How many elements a DELETE of all removes by one commit. Fewer take longer, more hold up other requests."""
+LARGE_BODY_BYTES = 64 * 1024
 NO_QUERY: Query = {}
 _OF_ONE = ("If-Match", "If-None-Match", "Idempotency-Key")
 
@@ -222,12 +223,20 @@ async def _read_object(request: Request, *, is_set: bool) -> dict[str, Json]:
         text = body.decode("utf-8-sig")
         if names_more_than(text, CHANGES_MAX, is_set=is_set):
             raise _too_many()
+        await _yield_if_large(body)
         fields = read_json(text)
     except (ValueError, RecursionError):
         fields = None
     if not isinstance(fields, dict):
         raise ProblemError(Problem.BAD_BODY, "the body is not a UTF-8 encoded JSON object")
+    await _yield_if_large(body)
     return fields
+
+
+async def _yield_if_large(body: bytes) -> None:
+    """Let other requests run between the passes over a large body, each of which can take 40 ms."""
+    if len(body) > LARGE_BODY_BYTES:
+        await asyncio.sleep(0)
 
 
 def _name(keys: Collection[Key]) -> str:
