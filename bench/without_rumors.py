@@ -7,6 +7,7 @@ import sys
 
 from kvgossip.cli.main import main
 from kvgossip.model.ids import Address
+from kvgossip.node.contract.effects import Lane
 from kvgossip.runtime.links.transport import Transport
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
@@ -15,9 +16,9 @@ _RUMORS = m.RumorPush | m.RumorPull | m.RumorAnswer
 _send = Transport.send
 
 
-def _send_no_rumor(self: Transport, to: Address, data: bytes, *, is_bulk: bool) -> None:
+def _send_no_rumor(self: Transport, to: Address, data: bytes, lane: Lane) -> None:
     if not isinstance(codec.decode(data), _RUMORS):
-        _send(self, to, data, is_bulk=is_bulk)
+        _send(self, to, data, lane)
 
 
 if __name__ == "__main__":

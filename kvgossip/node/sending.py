@@ -2,15 +2,16 @@
 
 from dataclasses import replace
 
-from kvgossip.config import STAMP_MS_MAX
-from kvgossip.node.contract.effects import Now, Send
+from kvgossip.config import CHUNK_BYTES, STAMP_MS_MAX
+from kvgossip.node.contract.effects import Lane, Now, Send
 from kvgossip.node.full_disks import is_full, without_values
 from kvgossip.node.machines import Machines
 from kvgossip.node.members.peers import MEMBER_TABLE_MESSAGES, WITH_RECORDS
+from kvgossip.protocol.missed import MISSED_SEQUENCES
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 
-_BULK = (m.RumorPush, m.Compared, m.Fetched, m.Give, m.Chunk)
+_BULK = (m.Compared, m.Fetched, m.Give)
 _TIMED = (m.Ping, m.Ack)
 _ABOUT_MEMBERS = (m.Hello, *MEMBER_TABLE_MESSAGES)
 
@@ -39,7 +40,7 @@ class Sending:
                     ready = self._peers.with_ages(ready, now)
                 data = codec.encode(ready, self._news_beside(ready, now))
                 self._traffic.count_sent(ready, len(data), is_far=self._peers.is_far(to))
-                self._journal.add(Send(to, data, isinstance(ready, _BULK)))
+                self._journal.add(Send(to, data, _lane_of(ready)))
 
     def _news_beside(self, message: m.Message, now: Now) -> m.MemberNews | None:
         """News of members rides along with every message that is not about members itself."""
@@ -47,3 +48,12 @@ class Sending:
             return None
         news = self._peers.membership.take_news(self._news_bytes_max)
         return None if news is None else self._peers.with_ages(news, now)
+
+
+def _lane_of(message: m.Message) -> Lane:
+    if isinstance(message, m.RumorPush):
+        return Lane.BULK if message.sequence >= MISSED_SEQUENCES else Lane.WRITES
+    if isinstance(message, m.Chunk):
+        is_whole_entry = message.offset == 0 and len(message.data) < CHUNK_BYTES
+        return Lane.WRITES if is_whole_entry else Lane.BULK
+    return Lane.BULK if isinstance(message, _BULK) else Lane.CONTROL

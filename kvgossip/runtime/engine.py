@@ -457,9 +457,9 @@ class Engine:
 
     def _perform(self, effect: Effect) -> None:
         match effect:
-            case Send(to, data, is_bulk):
+            case Send(to, data, lane):
                 assert self._transport is not None
-                self._transport.send(to, data, is_bulk=is_bulk)
+                self._transport.send(to, data, lane)
             case Done(ticket, result):
                 self._count(result)
                 reply = self._waiting.pop(ticket, None)

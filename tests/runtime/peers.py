@@ -10,7 +10,7 @@ from types import TracebackType
 
 from kvgossip.model.ids import Address
 from kvgossip.model.secret import ClusterSecret
-from kvgossip.node.contract.effects import Event
+from kvgossip.node.contract.effects import Event, Lane
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.names import Names
 from kvgossip.runtime.links.faults import Faults
@@ -81,7 +81,7 @@ class Peer:
 
     def send(self, to: "Peer | Address", data: bytes = b"hello", *, is_bulk: bool = False) -> None:
         address = to.address if isinstance(to, Peer) else to
-        self.transport.send(address, data, is_bulk=is_bulk)
+        self.transport.send(address, data, Lane.BULK if is_bulk else Lane.CONTROL)
 
     @property
     def frames(self) -> list[bytes]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, IntEnum
 from typing import NamedTuple
 
 from kvgossip.model.dot import Dot
@@ -44,13 +44,29 @@ class Done:
     result: Result
 
 
+class Lane(IntEnum):
+    """The priority of a frame. A frame may overtake those in the lanes listed after its own."""
+
+    CONTROL = 0
+    """Small frames: probes, requests and acknowledgments."""
+    WRITES = 1
+    """New writes, which clients of the peer are waiting to see."""
+    BULK = 2
+    """Anti-entropy, the backlog of a returning peer, and the chunks of large entries."""
+
+
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Carry ``data`` to the node at ``to``, in order, at most once. ``is_bulk`` may be overtaken."""
+    """Carry ``data`` to the node at ``to``, at most once, and in order within its lane."""
 
     to: Address
     data: bytes
-    is_bulk: bool
+    lane: Lane
+
+    @property
+    def is_bulk(self) -> bool:
+        """True if the frame may carry entries, so that control frames overtake it."""
+        return self.lane is not Lane.CONTROL
 
 
 @dataclass(frozen=True, slots=True)

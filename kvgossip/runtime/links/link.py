@@ -3,6 +3,10 @@
 There are two tasks: the one that runs the link reads, and another one writes. All that is sent, pings and
 pongs included, goes through the writer, so the reader never waits for a peer that does not read.
 
+**Bulk data.** Nothing can overtake a frame once it is written, and the buffers of aiohttp, the event loop and
+the kernel hold several seconds' worth on a slow link. So a bulk frame stays in the queue while the kernel has
+more than ``UNSENT_S`` of data to send. On a fast link it never has.
+
 **Silence.** From the first frame written after the peer was last heard, a clock runs. After ``PING_AFTER_S``
 a ping asks for a sign of life; after ``SILENCE_S`` without one the link is aborted. The owner can then dial
 anew, and a new connection notices the end of a partition at once. Bytes that arrive, or bytes of a backlog
@@ -41,6 +45,8 @@ ACKNOWLEDGED_S = 4.0
 REPLY_S = 0.05
 REPLY_BYTES_MAX = 64
 """A frame up to this size is a reply if it is written within ``REPLY_S`` after one came."""
+UNSENT_S = 0.1
+"""Bulk data is held back while the kernel needs longer than this for what it has not sent yet."""
 IDLE_S = 300.0
 """A link that carried no frame for this long is closed; the next frame opens another."""
 
@@ -258,11 +264,20 @@ class Link:
     async def _write(self) -> None:
         try:
             while True:
-                if not await self._write_next():
+                if self._is_bulk_held_back():
+                    self._wakeup = self._loop.create_future()
+                    await asyncio.wait([self._wakeup], timeout=UNSENT_S / 2)
+                elif not await self._write_next():
                     self._wakeup = self._loop.create_future()
                     await self._wakeup
         except (ClientError, OSError, RuntimeError):
             self.abort()  # and the reader ends
+
+    def _is_bulk_held_back(self) -> bool:
+        """True if only bulk data waits, and the kernel has enough to keep the link busy."""
+        if not self._queue.has_only_bulk or self._is_ping_due or self._is_pong_due:
+            return False
+        return tcp.read_unsent_s(self._sock.tcp_socket) > UNSENT_S
 
     async def _write_next(self) -> bool:
         """Send what is most urgent. False if there is nothing."""

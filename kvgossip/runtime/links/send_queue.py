@@ -1,20 +1,28 @@
-"""Frames that wait for one peer, in two lanes, bounded in bytes.
+"""The frames that wait for one peer, in three lanes, bounded in bytes.
 
-Control frames are small and steer (probes, acks, requests); they overtake bulk, so a full pipe does not make
-a live node look dead. Within a lane the order is kept. What does not fit is refused, never awaited: the
-caller reports it as lost, and anti-entropy makes up for it. All queues of a node also share one
+Control frames go first, so that a saturated link does not make a live node look dead. New writes overtake
+bulk data, but cannot starve it. Order is kept within a lane. A frame that does not fit is refused, never
+awaited: the caller reports it as lost, and anti-entropy makes up for it. All queues of a node also share one
 ``ByteBudget``.
 """
 
 from collections import deque
 from dataclasses import dataclass
 
+from kvgossip.node.contract.effects import Lane
+
 CONTROL_BYTES_MAX = 1 << 20
-"""Control that waits for one peer."""
-BULK_BYTES_MAX = 4 << 20
-"""For one peer: sixteen batches, more than all exchanges with it keep in flight."""
+"""Control frames that wait for one peer."""
+WRITES_BYTES_MAX = 4 << 20
+"""New writes that wait for one peer."""
+BULK_BYTES_MAX = 8 << 20
+"""Bulk data that waits for one peer: 32 full batches."""
 ALL_BYTES_MAX = 64 << 20
 """For all peers together, because the queues of hundreds of slow ones would add up."""
+OVERTAKING_BYTES_MAX = 256 << 10
+"""A bulk frame is sent once this many bytes of new writes have overtaken it."""
+MERGED_BYTES_MIN = 16 << 10
+"""A bulk frame of at least this size is not queued while an identical one waits."""
 _FRAME_OVERHEAD_BYTES = 64
 """What a frame takes besides its bytes, so that even a flood of empty frames is bounded."""
 
@@ -27,8 +35,8 @@ class ByteBudget:
     bytes_held: int = 0
 
 
-class _Lane:
-    """First in, first out, up to a number of bytes."""
+class _Fifo:
+    """The frames of one lane, up to a number of bytes."""
 
     __slots__ = ("bytes_held", "bytes_max", "frames")
 
@@ -39,52 +47,71 @@ class _Lane:
 
 
 class SendQueue:
-    """The frames that wait for one peer: control frames go first, then bulk."""
+    """The frames that wait for one peer: control frames go first, then new writes, then bulk data."""
 
-    __slots__ = ("_budget", "_bulk", "_control")
+    __slots__ = ("_budget", "_bulk", "_control", "_lanes", "_overtaking_bytes", "_writes")
 
     def __init__(self, budget: ByteBudget) -> None:
         self._budget = budget
-        self._control = _Lane(CONTROL_BYTES_MAX)
-        self._bulk = _Lane(BULK_BYTES_MAX)
+        self._control = _Fifo(CONTROL_BYTES_MAX)
+        self._writes = _Fifo(WRITES_BYTES_MAX)
+        self._bulk = _Fifo(BULK_BYTES_MAX)
+        self._lanes = {Lane.CONTROL: self._control, Lane.WRITES: self._writes, Lane.BULK: self._bulk}
+        self._overtaking_bytes = 0
 
     def __bool__(self) -> bool:
-        return bool(self._control.frames or self._bulk.frames)
+        return bool(self._control.frames or self._writes.frames or self._bulk.frames)
 
-    def push(self, frame: bytes, *, is_bulk: bool) -> bool:
+    @property
+    def has_only_bulk(self) -> bool:
+        """True if bulk data waits, and nothing else does."""
+        return bool(self._bulk.frames) and not (self._control.frames or self._writes.frames)
+
+    def push(self, frame: bytes, lane: Lane) -> bool:
         """Queue ``frame``. False if there is no room for it."""
-        lane = self._bulk if is_bulk else self._control
+        fifo = self._lanes[lane]
+        if fifo is self._bulk and len(frame) >= MERGED_BYTES_MIN and frame in fifo.frames:
+            return True  # a request timed out and was repeated while its response waited here
         cost = len(frame) + _FRAME_OVERHEAD_BYTES
-        if lane.bytes_held + cost > lane.bytes_max or self._budget.bytes_held + cost > self._budget.bytes_max:
+        if fifo.bytes_held + cost > fifo.bytes_max or self._budget.bytes_held + cost > self._budget.bytes_max:
             return False
-        lane.frames.append(frame)
-        lane.bytes_held += cost
+        fifo.frames.append(frame)
+        fifo.bytes_held += cost
         self._budget.bytes_held += cost
         return True
 
     def pop(self) -> bytes | None:
         """The next frame to send; None if there is none."""
-        lane = self._control if self._control.frames else self._bulk
-        if not lane.frames:
-            return None
-        frame = lane.frames.popleft()
-        cost = len(frame) + _FRAME_OVERHEAD_BYTES
-        lane.bytes_held -= cost
-        self._budget.bytes_held -= cost
-        return frame
+        if self._control.frames:
+            return self._take(self._control)
+        if not self._bulk.frames:
+            return self._take(self._writes) if self._writes.frames else None
+        if self._writes.frames and self._overtaking_bytes < OVERTAKING_BYTES_MAX:
+            self._overtaking_bytes += len(self._writes.frames[0])
+            return self._take(self._writes)
+        self._overtaking_bytes = 0
+        return self._take(self._bulk)
 
     def clear(self) -> int:
         """Drop all frames. Returns how many there were."""
-        dropped = len(self._control.frames) + len(self._bulk.frames)
-        for lane in (self._control, self._bulk):
-            self._budget.bytes_held -= lane.bytes_held
-            lane.bytes_held = 0
-            lane.frames.clear()
+        dropped = 0
+        for fifo in self._lanes.values():
+            dropped += len(fifo.frames)
+            self._budget.bytes_held -= fifo.bytes_held
+            fifo.bytes_held = 0
+            fifo.frames.clear()
+        self._overtaking_bytes = 0
         return dropped
 
     def take_over(self, other: "SendQueue") -> int:
         """Move the frames of ``other`` behind those here. Returns how many were dropped for want of room."""
-        lanes = ((other._control.frames, False), (other._bulk.frames, True))
-        moving = [(frame, is_bulk) for frames, is_bulk in lanes for frame in frames]
+        moving = [(frame, lane) for lane, fifo in other._lanes.items() for frame in fifo.frames]
         other.clear()
-        return sum(not self.push(frame, is_bulk=is_bulk) for frame, is_bulk in moving)
+        return sum(not self.push(frame, lane) for frame, lane in moving)
+
+    def _take(self, fifo: _Fifo) -> bytes:
+        frame = fifo.frames.popleft()
+        cost = len(frame) + _FRAME_OVERHEAD_BYTES
+        fifo.bytes_held -= cost
+        self._budget.bytes_held -= cost
+        return frame

@@ -22,6 +22,7 @@ _UNACKED = Struct("I")
 _UNACKED_AT = 24
 _ROUND_TRIP_AT = 68
 _COUNTERS = Struct("QQ")
+_PACING_RATES_AT = 104
 _COUNTERS_AT = 120
 _NOTSENT_AT = 144
 
@@ -67,6 +68,16 @@ def read_progress(sock: Socket | None) -> Progress | None:
     (notsent,) = _UNACKED.unpack_from(info, _NOTSENT_AT)
     acked, received = _COUNTERS.unpack_from(info, _COUNTERS_AT)
     return Progress(bytes_received=received, bytes_acked=acked, is_backlogged=bool(unacked or notsent))
+
+
+def read_unsent_s(sock: Socket | None) -> float:
+    """How long the kernel needs to send what it holds unsent; 0 where the platform does not report that."""
+    info = _read_info(sock)
+    if info is None:
+        return 0.0
+    (notsent,) = _UNACKED.unpack_from(info, _NOTSENT_AT)
+    bytes_per_s, _ = _COUNTERS.unpack_from(info, _PACING_RATES_AT)
+    return float(notsent / bytes_per_s) if bytes_per_s else 0.0
 
 
 def read_round_trip_s(sock: Socket | None) -> float | None:

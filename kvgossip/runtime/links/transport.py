@@ -21,7 +21,7 @@ from aiohttp import ClientError
 from kvgossip.errors import REFUSED_BY, why_not_reached
 from kvgossip.model.ids import Address
 from kvgossip.model.secret import ClusterSecret
-from kvgossip.node.contract.effects import Event
+from kvgossip.node.contract.effects import Event, Lane
 from kvgossip.runtime.addresses.endpoint import EndpointError, is_only_here
 from kvgossip.runtime.addresses.names import Names
 from kvgossip.runtime.addresses.seed_report import Answers, SeedAnswer, SeedState
@@ -176,7 +176,7 @@ class Transport:
         await self._openings.close()
         await self._listener.stop()
 
-    def send(self, to: Address, data: bytes, *, is_bulk: bool) -> None:
+    def send(self, to: Address, data: bytes, lane: Lane) -> None:
         """Queue a frame for ``to``, at most once, in order within its lane. Never blocks."""
         peer = self._find_peer(to)
         now_s = self._loop.time()  # a new peer can be tried since a moment ago
@@ -187,7 +187,7 @@ class Transport:
         if self._faults is not None and self._faults.drops_to(peer.address):
             if peer.link is not None:
                 peer.link.note_written()
-        elif (peer.link is None and peer.has_failed) or not peer.queue.push(data, is_bulk=is_bulk):
+        elif (peer.link is None and peer.has_failed) or not peer.queue.push(data, lane):
             self._drop(to)
         elif peer.link is not None:
             peer.link.wake()

@@ -10,7 +10,9 @@ import pytest
 
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.ids import Address
+from kvgossip.node.contract.effects import Lane
 from kvgossip.runtime.links import link as link_module
+from kvgossip.runtime.links import tcp
 from kvgossip.runtime.links import transport as transport_module
 from kvgossip.runtime.links.websocket import DialledSocket
 from kvgossip.runtime.loop import run
@@ -96,8 +98,8 @@ def test_a_frozen_peer_is_given_up_although_its_kernel_answers_and_is_reached_wh
                 one.send(address)
                 await until(lambda: one.frames == [b"hello"])
                 other.send_signal(signal.SIGSTOP)
-                for _ in range(frames):
-                    one.send(address, b"x" * 100_000, is_bulk=True)
+                for number in range(frames):
+                    one.send(address, b"%d" % number + b"x" * 100_000, is_bulk=True)
                 await until(lambda: not one.transport.linked(), timeout_s=3)
                 assert one.transport.counters()["links_silent"] == 1
                 other.send_signal(signal.SIGCONT)
@@ -227,5 +229,27 @@ def test_a_link_that_carries_nothing_is_closed_although_it_waits_for_nothing(
         assert link is not None
         await until(lambda: two.transport._link_to(one.address) is not link)
         assert not link.is_lost
+
+    run_with_two(main)
+
+
+def test_bulk_data_waits_while_the_kernel_has_much_to_send_and_writes_do_not(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    unsent_s, looks = [1.0], []
+
+    def read_unsent_s(sock: tcp.Socket | None) -> float:
+        looks.append(sock)
+        return unsent_s[0]
+
+    monkeypatch.setattr(tcp, "read_unsent_s", read_unsent_s)
+
+    async def main(one: Peer, two: Peer) -> None:
+        one.send(two, b"bulk", is_bulk=True)
+        await until(lambda: len(looks) >= 2)
+        one.transport.send(two.address, b"write", Lane.WRITES)
+        await until(lambda: two.frames == [b"write"])
+        unsent_s[0] = 0.0
+        await until(lambda: two.frames == [b"write", b"bulk"])
 
     run_with_two(main)

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from kvgossip.node.contract.effects import Lane
 from kvgossip.runtime.links import peer as peer_module
 from kvgossip.runtime.links.peer import DIALS_PER_S_MAX, HALVED_LATE_S, DialBudget
 from kvgossip.runtime.measuring.lateness import Lateness
@@ -86,7 +87,7 @@ def test_what_a_link_leaves_that_is_closed_in_order_waits_for_another_no_longer_
         hang_dials(one)
         closing = asyncio.create_task(one.transport._peers[two.address].link.close())  # type: ignore[union-attr]
         await asyncio.sleep(0)
-        one.transport._peers[two.address].queue.push(b"left", is_bulk=False)
+        one.transport._peers[two.address].queue.push(b"left", Lane.CONTROL)
         await closing
         await until(lambda: one.failed[two.address] == 1)
 

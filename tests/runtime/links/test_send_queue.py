@@ -1,8 +1,16 @@
-"""The two lanes of a peer's queue."""
+"""The lanes of a peer's queue."""
 
 from random import Random
 
-from kvgossip.runtime.links.send_queue import BULK_BYTES_MAX, CONTROL_BYTES_MAX, ByteBudget, SendQueue
+from kvgossip.node.contract.effects import Lane
+from kvgossip.runtime.links.send_queue import (
+    BULK_BYTES_MAX,
+    CONTROL_BYTES_MAX,
+    MERGED_BYTES_MIN,
+    OVERTAKING_BYTES_MAX,
+    ByteBudget,
+    SendQueue,
+)
 
 
 def drain(queue: SendQueue) -> list[bytes]:
@@ -12,28 +20,29 @@ def drain(queue: SendQueue) -> list[bytes]:
     return frames
 
 
-def test_control_overtakes_bulk_and_each_lane_keeps_its_order() -> None:
+def test_control_overtakes_writes_which_overtake_bulk_and_each_lane_keeps_its_order() -> None:
     queue = SendQueue(ByteBudget())
-    for frame, is_bulk in ((b"b1", True), (b"c1", False), (b"b2", True), (b"c2", False)):
-        assert queue.push(frame, is_bulk=is_bulk)
-    assert drain(queue) == [b"c1", b"c2", b"b1", b"b2"]
+    for number in (1, 2):
+        for name, lane in ((b"b", Lane.BULK), (b"w", Lane.WRITES), (b"c", Lane.CONTROL)):
+            assert queue.push(name + b"%d" % number, lane)
+    assert drain(queue) == [b"c1", b"c2", b"w1", b"w2", b"b1", b"b2"]
     assert not queue
 
 
 def test_a_full_lane_refuses_and_leaves_the_other_free() -> None:
     queue = SendQueue(ByteBudget())
-    frame = b"x" * (256 << 10)
+    size = 256 << 10
     taken = 0
-    while queue.push(frame, is_bulk=True):
+    while queue.push(bytes([taken]) * size, Lane.BULK):
         taken += 1
-    assert taken == BULK_BYTES_MAX // len(frame) - 1  # the overhead of a frame counts, too
-    assert queue.push(b"control", is_bulk=False)
+    assert taken == BULK_BYTES_MAX // size - 1  # the overhead of a frame counts, too
+    assert queue.push(b"control", Lane.CONTROL)
 
 
 def test_empty_frames_fill_a_lane_too() -> None:
     queue = SendQueue(ByteBudget())
     taken = 0
-    while queue.push(b"", is_bulk=False):
+    while queue.push(b"", Lane.CONTROL):
         taken += 1
     assert taken <= CONTROL_BYTES_MAX // 32
 
@@ -41,10 +50,10 @@ def test_empty_frames_fill_a_lane_too() -> None:
 def test_all_queues_share_one_budget() -> None:
     budget = ByteBudget(bytes_max=1_000)
     one, two = SendQueue(budget), SendQueue(budget)
-    assert one.push(b"x" * 800, is_bulk=True)
-    assert not two.push(b"x" * 800, is_bulk=True)
+    assert one.push(b"x" * 800, Lane.BULK)
+    assert not two.push(b"x" * 800, Lane.BULK)
     assert one.pop() is not None
-    assert two.push(b"x" * 800, is_bulk=True)
+    assert two.push(b"x" * 800, Lane.BULK)
     assert two.clear() == 1
     assert budget.bytes_held == 0
 
@@ -63,10 +72,25 @@ def test_the_budget_always_equals_what_is_held() -> None:
                 queue.take_over(other)
                 assert not other
             case n if n < 6:
-                queue.push(b"x" * rng.randrange(500), is_bulk=rng.random() < 0.5)
+                queue.push(b"x" * rng.randrange(500), rng.choice(list(Lane)))
             case _:
                 queue.pop()
         assert 0 <= budget.bytes_held <= budget.bytes_max
     for queue in queues:
         drain(queue)
     assert budget.bytes_held == 0
+
+
+def test_writes_do_not_starve_bulk_data() -> None:
+    queue, write = SendQueue(ByteBudget()), bytes(OVERTAKING_BYTES_MAX // 2)
+    for frame, lane in [(b"b1", Lane.BULK), (b"b2", Lane.BULK), *[(write, Lane.WRITES)] * 5]:
+        queue.push(frame, lane)
+    assert drain(queue) == [write, write, b"b1", write, write, b"b2", write]
+
+
+def test_a_large_bulk_frame_is_not_queued_while_an_identical_one_waits() -> None:
+    queue, one, other = SendQueue(ByteBudget()), b"1" * MERGED_BYTES_MIN, b"2" * MERGED_BYTES_MIN
+    assert all(queue.push(frame, Lane.BULK) for frame in (one, other, one))
+    assert drain(queue) == [one, other]
+    assert queue.push(one, Lane.BULK)
+    assert drain(queue) == [one]

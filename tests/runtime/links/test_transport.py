@@ -189,8 +189,8 @@ def test_what_overflows_a_queue_is_reported_and_the_rest_arrives() -> None:
     async def main(one: Peer, two: Peer) -> None:
         frame = b"x" * (512 << 10)
         count = BULK_BYTES_MAX // len(frame) + 4
-        for _ in range(count):
-            one.send(two, frame, is_bulk=True)
+        for number in range(count):
+            one.send(two, b"%d" % number + frame, is_bulk=True)
         await until(lambda: one.failed[two.address] == 1)
         dropped = one.transport.counters()["frames_dropped"]
         assert dropped >= 4
