@@ -35,8 +35,11 @@ from kvgossip.runtime.invitations.inviting import Inviter, Inviting
 from kvgossip.runtime.joining import Joining
 from kvgossip.runtime.key_feed import KeyFeed
 from kvgossip.runtime.laboratory import Laboratory, origins_of
+from kvgossip.runtime.links.adaptation import CongestionControl, LinkPolicy
+from kvgossip.runtime.links.compression import Compression
 from kvgossip.runtime.links.faults import Faults
 from kvgossip.runtime.links.handshake import INSTANCE_BYTES, Introduction
+from kvgossip.runtime.links.other_zones import OtherZones
 from kvgossip.runtime.links.transport import Handlers, LinkState, Transport
 from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.measuring.measures import Measures
@@ -233,6 +236,10 @@ class Node(ClientWrites):
     def unencrypted_links(self) -> list[Address]:
         """The peers with an open link that can be read on the way, by the address that they advertise."""
         return sorted(peer for peer, link in self.links().items() if link.is_open and not link.is_encrypted)
+
+    def why_bbr_refused(self) -> str | None:
+        """Why the kernel refuses BBR, with the remedy, if it does so for a link that is slow."""
+        return next((link.bbr_refused for link in self.links().values() if link.bbr_refused), None)
 
     def certificate_terms(self) -> list[tuple[str, float, float]]:
         """For each port that was given a certificate: when that begins and ends, in seconds since 1970.
@@ -453,6 +460,17 @@ class Node(ClientWrites):
             tls=self._peer_tls,
             shuns_internet=self.settings.shuns_internet,
             inviting=self._make_inviting(),
+            policy=self._make_link_policy(),
+        )
+
+    def _make_link_policy(self) -> LinkPolicy:
+        other_zones = OtherZones(self.settings.zone, (status.member for status in self.members_at_start))
+        for kind in MemberEventKind:
+            self.on_member(kind, other_zones.handle_event)
+        return LinkPolicy(
+            compression=Compression(self.settings.peer_compression),
+            congestion_control=CongestionControl(self.settings.peer_congestion_control),
+            is_in_other_zone=other_zones.contains,
         )
 
     def _make_inviting(self) -> Inviting | None:

@@ -71,6 +71,15 @@ class Settings:
     """The node's zone, such as a data center. A node prefers peers in its own zone."""
     tag: tuple[str, ...] = ()
     """A label for this node, which is visible on all nodes."""
+    peer_compression: str = "auto"
+    """When to compress the traffic between nodes. ``auto`` compresses between zones, and on links with a long
+    round trip or little bandwidth. ``always`` and ``never`` apply to both directions of this node's links,
+    and ``never`` takes precedence. Compression lets an eavesdropper infer something about values from the
+    size of encrypted messages."""
+    peer_congestion_control: str = "auto"
+    """The TCP congestion control of links between nodes. ``auto`` asks the kernel for BBR on links with a
+    long round trip or little bandwidth, where it copes far better with packet loss. ``system`` always keeps
+    the system's default."""
     data_dir: Path | None = None
     """The directory for the node's data and replica ID. Each node needs its own. Without it, the data is kept
     in memory and the node restarts empty."""
@@ -138,6 +147,8 @@ class Settings:
             _check_origin(origin)
         for name in self.allow_host:
             _check_host(name)
+        _check_choice("peer-compression", self.peer_compression, ("auto", "always", "never"))
+        _check_choice("peer-congestion-control", self.peer_congestion_control, ("auto", "system"))
         self._check_tls()
         _check_tuning(self.tuning)
 
@@ -218,6 +229,11 @@ def _check_name(setting: str, text: str, chars_max: int) -> None:
             f"{setting}: {text!r} is not a valid name; use 1 to {chars_max} printable characters, and no"
             " space at either end"
         )
+
+
+def _check_choice(setting: str, text: str, choices: tuple[str, ...]) -> None:
+    if text not in choices:
+        raise SettingsError(f"{setting}: {text!r} is not one of {', '.join(choices)}")
 
 
 def _check_wait(seconds: object) -> None:

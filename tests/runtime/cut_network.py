@@ -6,6 +6,7 @@ a token bucket. Prints ``ok`` if links behaved.
 
 import asyncio
 import subprocess
+from random import Random
 
 from kvgossip.runtime.links import link as link_module
 from kvgossip.runtime.links import transport as transport_module
@@ -41,9 +42,10 @@ async def a_slow_link_is_not_a_dead_one() -> None:
         one.send(two)
         await until(lambda: len(two.frames) == 1)
         shell("tc qdisc add dev lo root tbf rate 256kbit burst 16kb latency 400ms")
-        one.send(two, b"x" * (96 << 10), is_bulk=True)  # three seconds' worth
+        one.send(two, Random(1).randbytes(96 << 10), is_bulk=True)  # three seconds' worth, incompressible
         await until(lambda: len(two.frames) == 2, timeout_s=10)
         shell("tc qdisc del dev lo root")
+        assert one.transport.links()[two.address].is_compressed, "the link has proved to be slow"
         assert one.transport.counters()["links_silent"] == 0
         assert two.transport.counters()["links_silent"] == 0
         assert one.transport.counters()["dials"] == 1

@@ -39,6 +39,8 @@ class Loopback(Node):
         tls_cert: Path | None = None,
         peer_tls_cert: Path | None = None,
         wait_for_seeds: float | None = None,
+        zone: str = "",
+        peer_compression: str = "auto",
     ) -> None:
         settings = Settings(
             node=name,
@@ -55,6 +57,8 @@ class Loopback(Node):
             tls_cert=tls_cert,
             peer_tls_cert=peer_tls_cert,
             wait_for_seeds=wait_for_seeds,
+            zone=zone,
+            peer_compression=peer_compression,
         )
         self.lines = io.StringIO()
         self.log = Log(node=name, cluster=cluster, stream=self.lines)

@@ -13,6 +13,7 @@ from kvgossip.model.secret import ClusterSecret
 from kvgossip.node.contract.effects import Event, Lane
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.names import Names
+from kvgossip.runtime.links.adaptation import LinkPolicy
 from kvgossip.runtime.links.faults import Faults
 from kvgossip.runtime.links.handshake import Introduction
 from kvgossip.runtime.links.transport import Handlers, Transport
@@ -41,6 +42,7 @@ class Peer:
         name: str | None = None,
         port: int = 0,
         tls: PortTls | None = None,
+        policy: LinkPolicy | None = None,
     ) -> None:
         self.sock = bind(Endpoint("127.0.0.1", port))
         self.port: int = self.sock.getsockname()[1]
@@ -68,6 +70,7 @@ class Peer:
             names=Names(),
             faults=self.faults,
             tls=tls,
+            policy=policy,
         )
 
     async def __aenter__(self) -> "Peer":

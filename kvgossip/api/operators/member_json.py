@@ -31,6 +31,9 @@ def status_json(
         "heard_ms_ago": status.heard_ms_ago,
         "is_linked": None if status.is_self else link.is_open,
         "link_trouble": link.trouble,
+        "link_compression": ("deflate" if link.is_compressed else "none") if link.is_open else None,
+        "link_congestion_control": link.congestion_control,
+        "link_bbr_refused": link.bbr_refused,
     }
 
 

@@ -32,6 +32,7 @@ async def get(node: Node, request: Request) -> Answer:
             **joined_json(node),
             "members": _members_json(node),
             "unencrypted_links": list(node.unencrypted_links()),
+            "bbr_refused_because": node.why_bbr_refused(),
             "root": status.root,
             "entries": status.entry_count,
             "staleness_ms": node.replica.staleness_ms(node.now()),

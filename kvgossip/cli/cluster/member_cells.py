@@ -66,7 +66,14 @@ def link(member: Member) -> str:
     """Whether the node that was asked has a link to the member, and if not, why the last try failed."""
     if member["is_linked"] is None:  # itself
         return "–"
-    return "open" if member["is_linked"] else f"none: {member['link_trouble'] or 'not needed'}"
+    if not member["is_linked"]:
+        return f"none: {member['link_trouble'] or 'not needed'}"
+    details = (
+        member.get("link_compression") == "deflate" and "compressed",
+        member.get("link_congestion_control"),
+        member.get("link_bbr_refused") and "BBR refused",
+    )
+    return ", ".join(["open", *(str(detail) for detail in details if detail)])
 
 
 def tags(member: Member) -> str:

@@ -45,6 +45,8 @@ def describe(status: Status, key_count: int) -> Iterator[tuple[str, str]]:
     elsewhere = [to for to in status.get("unencrypted_links", ()) if not to.startswith(ONLY_HERE)]
     if elsewhere:
         yield "links", f"not encrypted with {', '.join(elsewhere)}"
+    if bbr_refused_because := status.get("bbr_refused_because"):
+        yield "congestion", f"slow links do not use BBR, because {bbr_refused_because}"
     yield from _seeds(seeds_of(status))
 
 

@@ -91,6 +91,17 @@ def add_command(commands: Commands) -> None:
         help="the probability of choosing a peer in another zone, above 0 and at most 1 (default: 0.2)",
     )
     add(
+        "--peer-compression",
+        choices=("auto", "always", "never"),
+        help="when to compress the traffic between nodes; auto means between zones and on slow links"
+        " (default: auto)",
+    )
+    add(
+        "--peer-congestion-control",
+        choices=("auto", "system"),
+        help="auto uses BBR on slow links between nodes; system keeps the kernel's default (default: auto)",
+    )
+    add(
         "--forget-after",
         dest="forget_after_ms",
         metavar="DURATION",

@@ -28,9 +28,11 @@ from math import inf
 
 from aiohttp import ClientError, WebSocketError, WSMessage, WSMsgType
 
+from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.interfaces import normal
 from kvgossip.runtime.links import tcp
+from kvgossip.runtime.links.adaptation import LARGE_FRAME_BYTES, Adaptation
 from kvgossip.runtime.links.faults import Faults
 from kvgossip.runtime.links.handshake import Introduction
 from kvgossip.runtime.links.send_queue import SendQueue
@@ -64,10 +66,12 @@ class LinkCounters:
 
     frames_sent: int = 0
     frame_bytes_sent: int = 0
+    frame_bytes_saved: int = 0
+    """By compression. ``frame_bytes_sent`` and ``frame_bytes_received`` count compressed bytes."""
     frames_received: int = 0
     frame_bytes_received: int = 0
     frames_malformed: int = 0
-    """Too large, not binary, or not WebSocket frames at all. The content of a frame is checked elsewhere."""
+    """Too large, badly compressed, not binary, or not WebSocket frames. The content is checked elsewhere."""
     links_silent: int = 0
 
 
@@ -80,6 +84,7 @@ class Link:
         peer: Introduction,
         queue: SendQueue,
         *,
+        adaptation: Adaptation,
         receive: Callable[["Link", bytes], None],
         faults: Faults | None,
         counters: LinkCounters,
@@ -89,6 +94,7 @@ class Link:
         """``known_as``: the address that this node has given to the peer."""
         self.peer = peer
         self.known_as = known_as
+        self.adaptation = adaptation
         self.is_encrypted = bool(sock.certificate_hash)
         self.opened_s = now_s
         self.replaced = b""
@@ -246,7 +252,13 @@ class Link:
             self._counters.frames_received += 1
             self._counters.frame_bytes_received += len(message.data)
             self._used_s = self._heard_s = self._loop.time()
-            self._receive(self, message.data)
+            try:
+                frame = self.adaptation.decode(message.data)
+            except EncodingError:
+                self._counters.frames_malformed += 1
+                self.abort()
+            else:
+                self._receive(self, frame)
         elif message.type is WSMsgType.PING:
             self._is_pong_due = True
             self.wake()
@@ -296,11 +308,18 @@ class Link:
             now_s = self._loop.time()
             self.note_written(is_reply=len(frame) <= REPLY_BYTES_MAX and now_s - self._heard_s < REPLY_S)
             if not self._vanishes():
-                self._counters.frames_sent += 1
-                self._counters.frame_bytes_sent += len(frame)
-                self._used_s = now_s
-                await self._sock.send_bytes(frame)
+                await self._send(frame, now_s)
         return True
+
+    async def _send(self, frame: bytes, now_s: float) -> None:
+        data = self.adaptation.encode(frame, now_s)
+        self._counters.frames_sent += 1
+        self._counters.frame_bytes_sent += len(data)
+        self._counters.frame_bytes_saved += len(frame) - len(data)
+        self._used_s = now_s
+        await self._sock.send_bytes(data)
+        if len(frame) >= LARGE_FRAME_BYTES and self.adaptation.is_compressing:
+            await asyncio.sleep(0)  # compressing a full queue without a pause would stall the event loop
 
     def _vanishes(self) -> bool:
         return self._faults is not None and self._faults.drops_to(self.peer.address)

@@ -22,6 +22,7 @@ from kvgossip.model.ids import Address
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.runtime.addresses.interfaces import is_on_internet
 from kvgossip.runtime.addresses.names import Names
+from kvgossip.runtime.links.compression import Compression
 from kvgossip.runtime.links.conversation import converse
 from kvgossip.runtime.links.faults import Faults
 from kvgossip.runtime.links.handshake import (
@@ -60,6 +61,7 @@ class Openings:
         tls: PortTls | None,
         *,
         shuns_internet: bool,
+        compression: Compression,
         link_to: Callable[[Address], Link | None],
         take: Callable[[PeerSocket, Introduction, Address], Link],
     ) -> None:
@@ -72,7 +74,7 @@ class Openings:
         self._tls = tls
         self._sign = TlsSign.of(tls)
         self._shuns_internet = shuns_internet
-        self._dialler = PeerDialler(names, tls, shuns_internet=shuns_internet)
+        self._dialler = PeerDialler(names, tls, shuns_internet=shuns_internet, compression=compression)
         self._claims: dict[Address, asyncio.Event] = {}
         """Our tries to dial a peer, by every name known for it. The event is set when the try has ended."""
         self._connecting: dict[Address, tuple[float, asyncio.Timeout]] = {}

@@ -6,6 +6,7 @@ doubling pauses. So a link is judged by progress. A frame of 256 KiB takes eight
 progress. Linux reports it (``TCP_INFO``, tcp(7)); elsewhere only whole frames count.
 """
 
+import errno
 import socket
 import sys
 from contextlib import suppress
@@ -17,7 +18,7 @@ USER_TIMEOUT_MS = 5_000
 NOTSENT_BYTES_MAX = 128 << 10
 """Unsent bytes that the kernel takes before it says *not writable*. Nothing can overtake what it holds."""
 
-_INFO_BYTES = 160
+_INFO_BYTES = 184
 _UNACKED = Struct("I")
 _UNACKED_AT = 24
 _ROUND_TRIP_AT = 68
@@ -25,12 +26,21 @@ _COUNTERS = Struct("QQ")
 _PACING_RATES_AT = 104
 _COUNTERS_AT = 120
 _NOTSENT_AT = 144
+_MIN_ROUND_TRIP_AT = 148
+_NO_ROUND_TRIP = 0xFFFF_FFFF
+_BUSY_TIMES_AT = 168
+_ALGORITHM_BYTES_MAX = 16
+_REMEDIES = {
+    errno.ENOENT: "the kernel does not have it; run `modprobe tcp_{name}` on the host",
+    errno.EPERM: "the kernel does not allow it; add {name} to the sysctl"
+    " net.ipv4.tcp_allowed_congestion_control on the host",
+}
 
 
 class Socket(Protocol):
     """What event loops hand out for a socket."""
 
-    def setsockopt(self, level: int, option: int, value: int, /) -> None: ...
+    def setsockopt(self, level: int, option: int, value: int | bytes, /) -> None: ...
 
     def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
 
@@ -41,6 +51,17 @@ class Progress(NamedTuple):
     bytes_received: int
     bytes_acked: int
     is_backlogged: bool
+
+
+class PathSample(NamedTuple):
+    """What the kernel knows about the network path of a connection."""
+
+    round_trip_s: float
+    min_round_trip_s: float
+    bytes_acked: int
+    has_unsent: bool
+    sending_s: float
+    """The total time during which data was outstanding and the receiver's window was not the limit."""
 
 
 def tune(sock: Socket | None) -> None:
@@ -87,6 +108,49 @@ def read_round_trip_s(sock: Socket | None) -> float | None:
         return None
     (round_trip_us,) = _UNACKED.unpack_from(info, _ROUND_TRIP_AT)
     return float(round_trip_us) / 1_000_000
+
+
+def read_path(sock: Socket | None) -> PathSample | None:
+    """None if the connection is gone, or the platform is not Linux 4.10 or later."""
+    info = _read_info(sock)
+    if info is None or len(info) < _BUSY_TIMES_AT + _COUNTERS.size:
+        return None
+    (round_trip_us,) = _UNACKED.unpack_from(info, _ROUND_TRIP_AT)
+    (min_round_trip_us,) = _UNACKED.unpack_from(info, _MIN_ROUND_TRIP_AT)
+    (notsent,) = _UNACKED.unpack_from(info, _NOTSENT_AT)
+    acked, _ = _COUNTERS.unpack_from(info, _COUNTERS_AT)
+    busy_us, window_limited_us = _COUNTERS.unpack_from(info, _BUSY_TIMES_AT)
+    return PathSample(
+        round_trip_s=round_trip_us / 1_000_000,
+        min_round_trip_s=0.0 if min_round_trip_us == _NO_ROUND_TRIP else min_round_trip_us / 1_000_000,
+        bytes_acked=acked,
+        has_unsent=notsent > 0,
+        sending_s=(busy_us - window_limited_us) / 1_000_000,
+    )
+
+
+def read_congestion_control(sock: Socket | None) -> str | None:
+    """The name of the algorithm; None if the connection is gone, or the platform does not report it."""
+    if sys.platform != "linux" or sock is None:
+        return None
+    try:
+        name = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, _ALGORITHM_BYTES_MAX)
+    except (OSError, ValueError):
+        return None
+    return name.partition(b"\0")[0].decode(errors="replace")
+
+
+def set_congestion_control(sock: Socket | None, name: str) -> str:
+    """Switch a connection to another algorithm. Returns why the kernel refused, or an empty string."""
+    if sys.platform != "linux" or sock is None:
+        return ""
+    try:
+        with suppress(ValueError):  # uvloop's, for a closed socket
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, name.encode())
+    except OSError as error:
+        remedy = _REMEDIES.get(error.errno or 0)
+        return str(error.strerror) if remedy is None else remedy.format(name=name)
+    return ""
 
 
 def _read_info(sock: Socket | None) -> bytes | None:

@@ -27,6 +27,7 @@ from kvgossip.runtime.addresses.names import Names
 from kvgossip.runtime.addresses.seed_report import Answers, SeedAnswer, SeedState
 from kvgossip.runtime.clock import shared_pause_s
 from kvgossip.runtime.invitations.inviting import Inviting
+from kvgossip.runtime.links.adaptation import Adaptation, LinkPolicy
 from kvgossip.runtime.links.faults import Faults
 from kvgossip.runtime.links.handshake import (
     DuplicateLinkError,
@@ -94,6 +95,25 @@ class LinkState:
     is_open: bool = False
     is_encrypted: bool = False
     trouble: str = ""
+    is_compressed: bool = False
+    """Whether this node currently compresses what it sends on the link."""
+    congestion_control: str | None = None
+    bbr_refused: str = ""
+    """Why the kernel refused BBR although the link is slow."""
+
+    @staticmethod
+    def of(peer: Peer) -> "LinkState":
+        if peer.link is None:
+            return LinkState(trouble=peer.reason)
+        adaptation = peer.link.adaptation
+        return LinkState(
+            is_open=True,
+            is_encrypted=peer.link.is_encrypted,
+            trouble=peer.reason,
+            is_compressed=adaptation.is_compressing,
+            congestion_control=adaptation.congestion_control,
+            bbr_refused=adaptation.bbr_refused,
+        )
 
 
 class Transport:
@@ -114,9 +134,11 @@ class Transport:
         tls: PortTls | None = None,
         shuns_internet: bool = False,
         inviting: Inviting | None = None,
+        policy: LinkPolicy | None = None,
     ) -> None:
         """``shuns_internet``: refuse peers on the internet, and tell them nothing."""
         self._tls = tls
+        self._policy = policy or LinkPolicy()
         self._handlers = handlers
         self._rng = rng
         self._faults = faults
@@ -139,11 +161,14 @@ class Transport:
         self._openings = Openings(
             *(hello, secret, faults, names, tls),
             shuns_internet=shuns_internet,
+            compression=self._policy.compression,
             link_to=self._link_to,
             take=self._take,
         )
         self.name_question = NameQuestion(secret.plain_keys, names, tls, shuns_internet=shuns_internet)
-        self._listener = PeerListener(self._accept, self.name_question, tls, inviting)
+        self._listener = PeerListener(
+            self._accept, self.name_question, tls, inviting, compression=self._policy.compression
+        )
         self._tick_due_s = self._loop.time()
         self._tick_count = 0
         self._hurried_s = -RETRY_S
@@ -217,14 +242,7 @@ class Transport:
     def links(self) -> dict[Address, LinkState]:
         """How it stands with each peer that was wanted in the last minute, and what leads to this node."""
         here = {address: LinkState(trouble=leads_here(address)) for address in self._own - {self._address}}
-        return here | {
-            peer.address: LinkState(
-                is_open=peer.link is not None,
-                is_encrypted=peer.link is not None and peer.link.is_encrypted,
-                trouble=peer.reason,
-            )
-            for peer in self._peers.values()
-        }
+        return here | {peer.address: LinkState.of(peer) for peer in self._peers.values()}
 
     def is_own(self, address: Address) -> bool:
         """True if ``address`` is known to lead to this very process."""
@@ -489,6 +507,7 @@ class Transport:
             sock,
             theirs,
             peer.queue,
+            adaptation=Adaptation(sock, theirs.address, self._policy),
             receive=self._receive,
             faults=self._faults,
             counters=self._link_counters,

@@ -1,8 +1,11 @@
 """aiohttp's WebSockets as the links use them: one shape for both sides, and an ``abort`` that does not wait.
 
-Compression is off, frames are bounded, pings are left to the link. The listener has no other purpose than
-peers: a connection that has not become a link in ``OPENING_TIMEOUT_S`` is aborted, whatever it did or did not
-send, and of connections that are still opening only the newest ``OPENINGS_MAX`` are kept.
+Frames are bounded, and pings are left to the link. The listener has no other purpose than peers: a connection
+that has not become a link in ``OPENING_TIMEOUT_S`` is aborted, whatever it did or did not send, and of
+connections that are still opening only the newest ``OPENINGS_MAX`` are kept.
+
+WebSocket compression is off, because links compress for themselves (``compression.py``). Each side states its
+mode in a header of the upgrade, which older releases ignore.
 
 With a secret or a certificate all of this goes through TLS (``security/port_tls.py``). As long as there may
 be nodes without it, a node dials with TLS first, and then without, and it accepts both.
@@ -46,6 +49,7 @@ from kvgossip.runtime.addresses.interfaces import address_meant_by, is_on_intern
 from kvgossip.runtime.addresses.names import Names
 from kvgossip.runtime.invitations.inviting import INVITATIONS_PATH, Inviting
 from kvgossip.runtime.links import tcp
+from kvgossip.runtime.links.compression import Compression
 from kvgossip.runtime.links.name_question import NAMES_PATH, NameQuestion
 from kvgossip.security.certificate import hash_seen_by_acceptor, hash_seen_by_dialler
 from kvgossip.security.door import Door, limit_backlog
@@ -61,6 +65,7 @@ CLOSE_TIMEOUT_S = 1.0
 OPENINGS_MAX = 128
 """Connections of strangers that are held at a time. Each may make us hold one frame."""
 PEER_PATH = "/v1/peer"
+COMPRESSION_HEADER = "Kvgossip-Compression"
 _CUT_UNDER_TLS = (
     "the TLS connection was closed; check that this node's certificate is valid and signed by the peer's"
     " --tls-ca, and that nothing between the nodes breaks TLS"
@@ -106,6 +111,9 @@ def bind(endpoint: Endpoint) -> socket.socket:
 class PeerSocket(Protocol):
     """A WebSocket of either side. ``receive`` is for one task at a time, and sending for one other."""
 
+    offered_compression: str
+    """The peer's compression mode, as it has stated it; empty if it has stated none."""
+
     async def receive(self) -> WSMessage: ...
 
     async def send_bytes(self, data: bytes) -> None:
@@ -142,6 +150,7 @@ class DialledSocket(ClientWebSocketResponse):
         """``given`` by aiohttp: among others, the answer that opened the WebSocket."""
         super().__init__(*given, **named)
         self._answer = next(one for one in given if isinstance(one, ClientResponse))
+        self.offered_compression = self._answer.headers.get(COMPRESSION_HEADER, "")
         connection = self._answer.connection
         self.transport = None if connection is None else connection.transport
         """None if the connection was lost at once."""
@@ -168,6 +177,7 @@ class AcceptedSocket(web.WebSocketResponse):
             timeout=CLOSE_TIMEOUT_S, autoping=False, compress=False, max_msg_size=_MESSAGE_BYTES_MAX
         )
         self.request = request
+        self.offered_compression = request.headers.get(COMPRESSION_HEADER, "")
 
     def abort(self) -> None:
         if self.request.transport is not None:
@@ -249,8 +259,16 @@ class CutUnderTlsError(NoTlsError):
 class PeerDialler:
     """Opens WebSockets to peer listeners, with ``tls`` if there is any. Names are resolved anew each time."""
 
-    def __init__(self, names: Names, tls: PortTls | None = None, *, shuns_internet: bool = False) -> None:
+    def __init__(
+        self,
+        names: Names,
+        tls: PortTls | None = None,
+        *,
+        shuns_internet: bool = False,
+        compression: Compression = Compression.NEVER,
+    ) -> None:
         self._tls = tls
+        self._compression = compression
         redirects = TraceConfig()
         redirects.on_request_redirect.append(_refuse_redirect)
         self._session = ClientSession(
@@ -282,6 +300,7 @@ class PeerDialler:
             sock = await self._session.ws_connect(
                 f"{'http' if context is None else 'https'}://{endpoint}{PEER_PATH}",
                 ssl=context or True,
+                headers={COMPRESSION_HEADER: self._compression.value},
                 timeout=ClientWSTimeout(ws_close=CLOSE_TIMEOUT_S),
                 autoping=False,
                 compress=0,
@@ -326,7 +345,10 @@ class PeerListener:
         question: NameQuestion,
         tls: PortTls | None = None,
         inviting: Inviting | None = None,
+        *,
+        compression: Compression,
     ) -> None:
+        self._compression = compression
         self._tls = tls
         self._inviting = inviting
         self._accept = accept
@@ -400,6 +422,7 @@ class PeerListener:
             return answer
         if is_browser or request.path != PEER_PATH or not sock.can_prepare(request):
             return web.Response(status=404, text=_FOR_CLIENTS)
+        sock.headers[COMPRESSION_HEADER] = self._compression.value
         await sock.prepare(request)
         tcp.tune(sock.tcp_socket)
         await self._accept(sock, request.remote or "unknown", lambda: self._forget(request.protocol))

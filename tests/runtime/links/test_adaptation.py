@@ -1,0 +1,120 @@
+"""A slow path is told from a LAN, and a link follows its path with compression and BBR."""
+
+import errno
+import socket
+import sys
+
+import pytest
+
+from kvgossip.cli.cluster.member_cells import link as link_cell
+from kvgossip.runtime.links import adaptation, slow_path, tcp
+from kvgossip.runtime.links.adaptation import CongestionControl, LinkPolicy
+from kvgossip.runtime.links.slow_path import SLOW_HOLD_S, SlowPathDetector
+from kvgossip.runtime.links.tcp import PathSample
+from kvgossip.runtime.loop import run
+from tests.runtime.peers import Peer, until
+
+LAN = PathSample(round_trip_s=0.0005, min_round_trip_s=0.0001, bytes_acked=0, has_unsent=False, sending_s=0.0)
+only_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports on a connection")
+
+
+@pytest.mark.parametrize(
+    ("sample", "is_slow"),
+    [
+        (LAN, False),
+        (LAN._replace(round_trip_s=0.044), False),
+        (LAN._replace(round_trip_s=0.015, min_round_trip_s=0.015), True),
+        (LAN._replace(round_trip_s=0.150), True),
+    ],
+    ids=["LAN", "delayed acknowledgments", "long from the start", "long since recently"],
+)
+def test_a_long_round_trip_makes_a_path_slow(sample: PathSample, is_slow: bool) -> None:
+    assert SlowPathDetector().observe(sample, 0.0) == is_slow
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_s", "has_unsent", "sending_share", "is_slow"),
+    [(1e6, True, 1.0, True), (1e8, True, 1.0, False), (1e6, False, 1.0, False), (1e6, True, 0.1, False)],
+    ids=["narrow", "wide", "little to send", "busy receiver"],
+)
+def test_a_backlog_that_the_network_drains_slowly_makes_a_path_slow(
+    bytes_per_s: float, has_unsent: bool, sending_share: float, is_slow: bool
+) -> None:
+    detector, verdicts = SlowPathDetector(), []
+    for now_s in (0.0, 0.1, 0.2, 0.3):
+        acked, sending_s = round(bytes_per_s * now_s), sending_share * now_s
+        sample = LAN._replace(bytes_acked=acked, has_unsent=has_unsent, sending_s=sending_s)
+        verdicts.append(detector.observe(sample, now_s))
+    assert verdicts == [False, False, False, is_slow]
+
+
+def test_a_path_stays_slow_for_a_while_after_the_last_evidence() -> None:
+    detector = SlowPathDetector()
+    detector.observe(LAN._replace(round_trip_s=0.2), 0.0)
+    assert detector.observe(LAN, SLOW_HOLD_S - 1)
+    assert not detector.observe(LAN, SLOW_HOLD_S)
+
+
+@pytest.mark.parametrize(
+    ("mode", "refusal", "algorithm"),
+    [("auto", "", "bbr"), ("auto", "not allowed", "cubic"), ("system", "", "cubic")],
+)
+def test_an_open_link_follows_its_path(
+    monkeypatch: pytest.MonkeyPatch, mode: str, refusal: str, algorithm: str
+) -> None:
+    path, in_use = LAN, "cubic"
+
+    def switch(sock: tcp.Socket, name: str) -> str:
+        nonlocal in_use
+        in_use = in_use if refusal else name
+        return refusal
+
+    monkeypatch.setattr(tcp, "read_path", lambda sock: path)
+    monkeypatch.setattr(tcp, "read_congestion_control", lambda sock: in_use)
+    monkeypatch.setattr(tcp, "set_congestion_control", switch)
+    monkeypatch.setattr(adaptation, "SAMPLE_INTERVAL_S", 0.0)
+    monkeypatch.setattr(slow_path, "SLOW_HOLD_S", 1e-6)
+
+    async def main() -> None:
+        async with Peer(policy=LinkPolicy(congestion_control=CongestionControl(mode))) as one, Peer() as two:
+
+            async def state_after_a_frame() -> tuple[bool, str | None, str]:
+                two.received.clear()
+                one.send(two, bytes(1_000))
+                await until(lambda: two.frames == [bytes(1_000)])
+                link = one.transport.links()[two.address]
+                return link.is_compressed, link.congestion_control, link.bbr_refused
+
+            nonlocal path
+            assert await state_after_a_frame() == (False, "cubic", "")
+            path = LAN._replace(round_trip_s=0.150)
+            assert await state_after_a_frame() == (True, algorithm, refusal)
+            path = LAN
+            assert await state_after_a_frame() == (False, "cubic", "")
+            assert one.connected[two.address] == 1
+
+    run(main())
+
+
+@only_linux
+def test_the_kernel_switches_the_algorithm_or_says_why_not() -> None:
+    with socket.socket() as sock:
+        assert tcp.set_congestion_control(sock, "reno") == ""
+        assert tcp.read_congestion_control(sock) == "reno"
+        assert "modprobe tcp_absent" in tcp.set_congestion_control(sock, "absent")
+
+
+@only_linux
+def test_a_forbidden_algorithm_names_the_sysctl() -> None:
+    class Forbidding(socket.socket):
+        def setsockopt(self, *given: object) -> None:
+            raise PermissionError(errno.EPERM, "Operation not permitted")
+
+    with Forbidding() as sock:
+        assert "net.ipv4.tcp_allowed_congestion_control" in tcp.set_congestion_control(sock, "bbr")
+
+
+def test_the_member_table_shows_how_a_link_has_adapted() -> None:
+    assert link_cell({"is_linked": True}) == "open"  # as release 0.3.0 reports it
+    adapted = {"link_compression": "deflate", "link_congestion_control": "cubic", "link_bbr_refused": "no"}
+    assert link_cell({"is_linked": True, **adapted}) == "open, compressed, cubic, BBR refused"

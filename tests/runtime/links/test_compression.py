@@ -1,0 +1,176 @@
+"""Frames shrink where that pays, decompression is bounded, and both ends of a link agree on the mode."""
+
+import asyncio
+import tracemalloc
+import zlib
+from contextlib import AsyncExitStack
+from random import Random
+
+import pytest
+from aiohttp import ClientSession
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvgossip.config import FRAME_BYTES_MAX, WIRE_VERSION
+from kvgossip.errors import EncodingError
+from kvgossip.runtime.links import compression, tcp
+from kvgossip.runtime.links.adaptation import LinkPolicy
+from kvgossip.runtime.links.compression import MARKER, Compression, compress, decompress
+from kvgossip.runtime.links.websocket import COMPRESSION_HEADER, PEER_PATH
+from kvgossip.runtime.loop import run
+from kvgossip.runtime.settings import Settings, SettingsError
+from tests.runtime.nodes import Loopback, started
+from tests.runtime.peers import Peer, until
+
+TEXT = b'{"user": "ada", "plan": "trial"}' * 1_000
+ALWAYS = LinkPolicy(compression=Compression.ALWAYS)
+
+
+@pytest.fixture(autouse=True)
+def no_slow_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a busy host from making loopback look slow."""
+    monkeypatch.setattr(tcp, "read_path", lambda sock: None)
+
+
+@given(part=st.binary(max_size=600), count=st.integers(0, 80))
+def test_a_frame_survives_compression_and_never_grows(part: bytes, count: int) -> None:
+    frame = bytes([WIRE_VERSION]) + part * count
+    assert decompress(compress(frame)) == frame
+    assert len(compress(frame)) <= len(frame)
+
+
+def test_only_a_sample_of_a_large_incompressible_frame_is_compressed(monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    deflate = compression._deflate
+    monkeypatch.setattr(compression, "_deflate", lambda data: sizes.append(len(data)) or deflate(data))
+    frame = Random(1).randbytes(256 << 10)
+    assert compress(frame) is frame
+    assert sizes == [4 << 10]
+
+
+def test_decompression_stops_at_the_frame_limit() -> None:
+    assert len(decompress(compress(bytes(FRAME_BYTES_MAX)))) == FRAME_BYTES_MAX
+    too_large = compress(bytes(16 * FRAME_BYTES_MAX))
+    tracemalloc.start()
+    try:
+        with pytest.raises(EncodingError, match="expands to more than 1,048,576 bytes"):
+            decompress(too_large)
+        assert tracemalloc.get_traced_memory()[1] < 4 * FRAME_BYTES_MAX
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    "data",
+    [MARKER, MARKER + b"\xff" * 9, compress(TEXT)[:-3], compress(TEXT) + b"x"],
+    ids=["empty", "corrupt", "truncated", "trailing"],
+)
+def test_a_damaged_frame_is_rejected(data: bytes) -> None:
+    with pytest.raises(EncodingError):
+        decompress(data)
+
+
+@pytest.mark.parametrize(
+    ("dialler", "acceptor", "is_far", "is_compressed"),
+    [
+        ("auto", "auto", False, False),
+        ("auto", "auto", True, True),
+        ("always", "auto", False, True),
+        ("auto", "always", False, True),
+        ("never", "always", True, False),
+        ("always", "never", True, False),
+    ],
+)
+def test_the_modes_of_both_ends_decide_for_both_directions(
+    dialler: str, acceptor: str, is_far: bool, is_compressed: bool
+) -> None:
+    def peer(mode: str) -> Peer:
+        return Peer(policy=LinkPolicy(compression=Compression(mode), is_in_other_zone=lambda peer: is_far))
+
+    async def main() -> None:
+        async with peer(dialler) as one, peer(acceptor) as two:
+            for sender, receiver in ((one, two), (two, one)):
+                sender.send(receiver, TEXT)
+                await until(lambda receiver=receiver: receiver.frames == [TEXT])
+                received = receiver.transport.counters()["frame_bytes_received"]
+                assert (received < len(TEXT)) == is_compressed
+                assert sender.transport.counters()["frame_bytes_saved"] == len(TEXT) - received
+                assert sender.transport.links()[receiver.address].is_compressed == is_compressed
+
+    run(main())
+
+
+@pytest.mark.parametrize("offered", ["", "zstd"])
+def test_nothing_is_compressed_for_a_peer_that_offers_no_known_mode(offered: str) -> None:
+    assert Compression.ALWAYS.agree_with(offered) is Compression.NEVER
+
+
+def test_a_frame_that_expands_beyond_the_limit_ends_the_link() -> None:
+    async def main() -> None:
+        async with Peer(policy=ALWAYS) as one, Peer() as two:
+            one.send(two, bytes(FRAME_BYTES_MAX + 1), is_bulk=True)
+            await until(lambda: two.transport.counters()["frames_malformed"] == 1)
+            await until(lambda: one.connected[two.address] == 2)
+            assert not two.frames
+
+    run(main())
+
+
+def test_nothing_is_decompressed_before_the_handshake(monkeypatch: pytest.MonkeyPatch) -> None:
+    streams: list[object] = []
+    monkeypatch.setattr(zlib, "decompressobj", lambda *given, **named: streams.append(given))
+
+    async def main() -> None:
+        async with Peer(policy=ALWAYS) as one, ClientSession() as session:
+            url, headers = f"http://{one.dialled}{PEER_PATH}", {COMPRESSION_HEADER: "always"}
+            async with session.ws_connect(url, headers=headers, compress=15) as stranger:
+                assert not stranger.compress
+                await stranger.send_bytes(compress(TEXT))
+                assert b"expected HELLO" in (await stranger.receive()).data
+        assert not streams
+
+    run(main())
+
+
+def test_other_tasks_get_a_turn_between_large_frames() -> None:
+    async def main() -> None:
+        async with Peer(policy=ALWAYS) as one, Peer() as two:
+            one.send(two)
+            await until(lambda: len(two.frames) == 1)
+            for _ in range(5):
+                one.send(two, TEXT, is_bulk=True)
+            seen = set()
+            while len(two.frames) < 6:
+                seen.add(one.transport.counters()["frames_sent"])
+                await asyncio.sleep(0)
+            assert seen >= {2, 3, 4, 5}
+
+    run(main())
+
+
+def test_nodes_compress_between_zones_and_not_within_one() -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            first = Loopback("a1", zone="a")
+            await started(stack, first)
+            near = Loopback("a2", zone="a", seeds=(first.peer,))
+            far = Loopback("b1", zone="b", seeds=(first.peer,))
+            opted_out = Loopback("b2", zone="b", seeds=(first.peer,), peer_compression="never")
+            await started(stack, near, far, opted_out)
+            await until(lambda: len(first.replica.members(first.now())) == 4)
+            await until(lambda: first.links()[far.peer].is_compressed)
+            await until(lambda: far.links()[first.peer].is_compressed)
+            for other in (near, opted_out):
+                assert first.links()[other.peer].is_open
+                assert not first.links()[other.peer].is_compressed
+            await first.write("key", TEXT.decode())
+            await until(lambda: far.root == opted_out.root == first.root)
+
+    run(main())
+
+
+def test_an_unknown_mode_is_rejected_with_the_choices() -> None:
+    with pytest.raises(SettingsError, match="peer-compression: 'on' is not one of auto, always, never"):
+        Settings(peer_compression="on")
+    with pytest.raises(SettingsError, match="peer-congestion-control: 'bbr' is not one of auto, system"):
+        Settings(peer_congestion_control="bbr")
