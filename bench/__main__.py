@@ -35,6 +35,7 @@ NAMES = (
     "stall",
     "starts",
     "tls",
+    "wan",
     "watch",
 )
 

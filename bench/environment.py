@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
+from typing import Any
 
 import kvgossip
 from bench.interpreter import explain_refusal, is_optimized
@@ -44,6 +45,15 @@ def environment() -> dict[str, object]:
         "kvgossip": kvgossip.__version__,
         "libraries": {name: version(name) for name in LIBRARIES},
     }
+
+
+def describe_machine(where: Mapping[str, Any]) -> str:
+    """The date, hardware and versions in a saved ``environment()``. Old results lack the Python build."""
+    python = f"{where.get('implementation', 'Python')} {where['python']}"
+    if where.get("is_optimized"):
+        python += " (optimized build)"
+    kernel = where["kernel"].split("-")[0]
+    return f"{where['date']}, {where['cores']} cores of {where['cpu']}, Linux {kernel}, {python}"
 
 
 def write_result(

@@ -1,14 +1,18 @@
 """A store that holds many entries, made without a node: what takes a minute by PUT takes seconds.
 
 The rows, the tree and the node clock are those that a node would have which got every write of one other
-replica; a node that starts on the directory finds nothing missing. Keys have 20 bytes, values 100 random.
+replica; a node that starts on the directory finds nothing missing. Keys have 20 bytes, and values are 100
+random bytes by default.
 """
 
 import time
+from collections.abc import Callable
+from contextlib import closing
 from random import Random
 
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.model.clock import NodeClock
+from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import encode_clock, encode_entry
@@ -19,6 +23,7 @@ from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.stamp import Stamp, stamp_at
 from kvgossip.model.value import Value
 from kvgossip.node.frontiers import META_FRONTIER
+from kvgossip.node.members.kinship import META_CLUSTER
 from kvgossip.node.writing.clock_record import META_CLOCK
 from kvgossip.store.base import Batch, RowChange
 from kvgossip.store.rocks.store import RocksStore
@@ -30,6 +35,9 @@ WALL_MS = 1_700_000_000_000
 BATCH_ROWS = 2_048
 COMPACTION_S_MAX = 600.0
 _AT_WORK = ("num-running-compactions", "compaction-pending", "num-running-flushes", "mem-table-flush-pending")
+
+MakeValue = Callable[[int, Random], bytes]
+"""Returns the value for the entry with the given number."""
 
 
 def name_of(number: int) -> str:
@@ -46,7 +54,11 @@ def entry_of(counter: int, body: bytes) -> bytes:
     return encode_entry(KvEntry(Dot(WRITER, counter), Stamp(stamp_at(WALL_MS) + counter), Value(body)))
 
 
-def fill(store: RocksStore, digest_seed: int, entries: int) -> None:
+def _random_value(_: int, rng: Random) -> bytes:
+    return rng.randbytes(VALUE_BYTES)
+
+
+def fill(store: RocksStore, digest_seed: int, entries: int, make_value: MakeValue = _random_value) -> None:
     """Put ``entries`` into an empty store, in random order."""
     rng = Random(1)
     numbers = list(range(entries))
@@ -54,15 +66,13 @@ def fill(store: RocksStore, digest_seed: int, entries: int) -> None:
     for start in range(0, entries, BATCH_ROWS):
         batch = Batch()
         for counter, number in enumerate(numbers[start : start + BATCH_ROWS], start=start + 1):
-            key, data = key_of(number), entry_of(counter, rng.randbytes(VALUE_BYTES))
+            key, data = key_of(number), entry_of(counter, make_value(number, rng))
             digest = entry_digest(digest_seed, key, data)
             batch.changes.append(RowChange(key, key_hash(digest_seed, key), digest, data, None))
         last = min(start + BATCH_ROWS, entries)
         batch.meta[META_CLOCK] = encode_clock(NodeClock({WRITER: ((1, last),)}))
         batch.meta[META_FRONTIER] = FIRST.encode()  # or the first start takes it for one of release 0.1.0
-        store.prepare(batch)
-        store.write(batch)
-        store.publish(batch)
+        _commit(store, batch)
     _wait_until_compacted(store)
 
 
@@ -79,13 +89,33 @@ def _wait_until_compacted(store: RocksStore) -> None:
         time.sleep(0.05)
 
 
-def fill_directory(node: NodeProcess, entries: int) -> None:
+def fill_directory(node: NodeProcess, entries: int, make_value: MakeValue = _random_value) -> None:
     """Make the directory of a node that was not started yet."""
-    flags = dict(zip(node.command, node.command[1:], strict=False))
-    with open(flags["--secret-file"], "rb") as file:
-        seed = ClusterSecret.derive(flags["--cluster"], file.read()).digest_seed
-    store = RocksStore(node.data_dir, seed)
-    try:
-        fill(store, seed, entries)
-    finally:
-        store.close()
+    with closing(_open_store(node)) as store:
+        fill(store, store.digest_seed, entries, make_value)
+
+
+def record_cluster(node: NodeProcess) -> None:
+    """Give a filled directory a cluster ID, so that nodes that start on copies of it are in one cluster."""
+    with closing(_open_store(node)) as store:
+        identity = ClusterIdentity.born(Random(1), wall_ms=WALL_MS, digest_seed=store.digest_seed)
+        batch = Batch()
+        batch.meta[META_CLUSTER] = ClusterRecord(_flag(node, "--cluster"), identity).encode()
+        _commit(store, batch)
+
+
+def _open_store(node: NodeProcess) -> RocksStore:
+    with open(_flag(node, "--secret-file"), "rb") as file:
+        return RocksStore(
+            node.data_dir, ClusterSecret.derive(_flag(node, "--cluster"), file.read()).digest_seed
+        )
+
+
+def _flag(node: NodeProcess, name: str) -> str:
+    return node.command[node.command.index(name) + 1]
+
+
+def _commit(store: RocksStore, batch: Batch) -> None:
+    store.prepare(batch)
+    store.write(batch)
+    store.publish(batch)

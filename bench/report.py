@@ -14,8 +14,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from bench.environment import RESULTS
+from bench.environment import RESULTS, describe_machine
 from bench.peers_report import render_peers
+from bench.wan_report import render_wan
 
 ROOT = Path(__file__).parents[1]
 PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")), RESULTS / "README.md")
@@ -72,6 +73,8 @@ def render_page(text: str, results: dict[str, Result]) -> str:
 
     def render(block: re.Match[str]) -> str:
         head, name, chosen, end = block.groups()
+        if name == "wan":  # one result for each row and congestion control
+            return f"{head}{render_wan(results)}\n{end}"
         result = results[name]
         names = _names(chosen) if chosen else None
         if name.startswith("peers"):
@@ -145,19 +148,13 @@ def _points(result: Result, names: dict[str, str] | None) -> str:
 
 
 def _origin(result: Result) -> str:
-    """Under a table: how, when and where it was measured. Old results name the version of Python alone."""
+    """Under a table: how, when and where it was measured."""
     where = result["environment"]
-    python = f"{where.get('implementation', 'Python')} {where['python']}"
-    if where.get("is_optimized"):
-        python += " (optimized build)"
     runs = len(result["runs"]) if "runs" in result else result["points"][0]["runs"]
     count = f"{runs} {'run' if runs == 1 else 'runs'}{'' if 'runs' in result else ' per row'}"
     load = where["load_average"][0]
     command = re.sub(r" --before \S+", "", result["command"])  # no page shows the figures of another checkout
-    return (
-        f"`{command}`, {count}, {where['date']}, {where['cores']} cores of {where['cpu']}, "
-        f"Linux {where['kernel'].split('-')[0]}, {python}, load average {load:g}."
-    )
+    return f"`{command}`, {count}, {describe_machine(where)}, load average {load:g}."
 
 
 def label(key: str) -> str:
