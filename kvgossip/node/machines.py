@@ -129,10 +129,13 @@ class Machines:
             admission=admission,
             journal=journal,
             tuning=tuning,
+            want_exchange=self._want_any_exchange,
             expired_ms=expired_ms,
             now_ms=now_ms,
         )
-        self.merging = merging = Merging(staging, frontiers, transfers, rumors, journal, resets)
+        self.merging = merging = Merging(
+            staging, frontiers, transfers, rumors, journal, resets, traceless_ms=forgetting.traceless_ms
+        )
         self.exchanges = exchanges = Exchanges(
             store,
             staging,
@@ -292,7 +295,9 @@ class Machines:
                     forgetting,
                     forgetting.next_deadline_ms,
                     forgetting.handle_timer,
-                    has_work=lambda: forgetting.has_new_frontier,
+                    has_work=lambda: forgetting.has_new_frontier or forgetting.has_late_rows,
+                    react=forgetting.react,
+                    handle_committed=forgetting.handle_committed,
                     stage=forgetting.stage,
                 ),
                 Role(
@@ -346,6 +351,9 @@ class Machines:
                 ),
             )
         )
+
+    def _want_any_exchange(self, now_ms: int) -> None:
+        self.exchanges.schedule.want_any(now_ms)
 
     def _ask_doubted(self, now: Now) -> None:
         """Somebody has sent what was forgotten here. An exchange tells who is right."""

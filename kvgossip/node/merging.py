@@ -8,6 +8,8 @@ While the disk is full, deletes alone are merged: they free space here too. Nobo
 value has come, so its sender tries again, and anti-entropy brings the rest once there is room.
 """
 
+from collections.abc import Callable
+
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import decode_clock, decode_entry, encode_entry
@@ -59,7 +61,11 @@ class Merging:
         rumors: RumorMonger,
         journal: Journal,
         resets: Resets,
+        *,
+        traceless_ms: Callable[[int], int],
     ) -> None:
+        """``traceless_ms``: see ``Forgetting.traceless_ms``."""
+        self._traceless_ms = traceless_ms
         self._resets = resets
         self._staging = staging
         self._frontiers = frontiers
@@ -155,9 +161,15 @@ class Merging:
             return
         marks = staging.read_marks([entry.key for _, entry, _ in unknown])
         is_usual = staging.why_full is None and not self._is_judged(job.origin)
+        gone_ms = self._traceless_ms(now.wall_ms)
         values: list[KvEntry] = []
         for index, entry, theirs in unknown:
-            if is_usual and isinstance(theirs, KvEntry) and index not in job.overtaken:
+            if (
+                is_usual
+                and isinstance(theirs, KvEntry)
+                and index not in job.overtaken
+                and theirs.husked(gone_ms) is theirs
+            ):
                 # Nearly always. ``_stage`` would do the same, for three times the cost.
                 digest = staging.stage_value(entry, theirs, marks, job.sender)
                 if digest is not None:
@@ -233,6 +245,8 @@ class Merging:
         judged = self._judge(job, index, key, mark, theirs)
         if judged is None:
             return
+        if mark is None:
+            judged = self._without_collected(job, index, judged, now)
         held = None
         if isinstance(judged, CountedEntry):
             held = self._held(key, mark)
@@ -305,6 +319,22 @@ class Merging:
         self._doubted.append(job.sender)
         job.refused_count += is_late
         return None
+
+    def _without_collected(self, job: MergeJob, index: int, theirs: Entry, now: Now) -> Entry:
+        """The husk of an expired value whose row was collected here; the same object for any other entry.
+
+        The sender has missed that sweep, usually because it was restarted. If the value were taken for a
+        repair, both nodes would keep returning it to each other. So the sender gets the husk instead.
+
+        A wrong clock alone cannot cause this: the frontier must cover the write, so this node has held it,
+        and its row must be gone.
+        """
+        husk = theirs.husked(self._traceless_ms(now.wall_ms))
+        if husk is theirs or not self._frontiers.retires(husk):
+            return theirs
+        if isinstance(job.origin, GiveOrigin):
+            job.verdicts[index] = REPLACED
+        return husk
 
     def _find_dead(self, key: Key, mark: Mark | None, theirs: Entry, origin: Origin) -> frozenset[Dot]:
         """The writes in an entry that were deleted here, and forgotten."""

@@ -54,6 +54,10 @@ class AgreedTime:
         self._doubted, self._last = None, Now(now.monotonic_ms, found_ms)
         return found_ms
 
+    def estimate(self, now: Now) -> int:
+        """This node's corrected clock. It is always available, but nothing may be removed by it."""
+        return self._clock.wall_ms(now)
+
     def _is_lasting(self, found_ms: int, now: Now) -> bool:
         """True if a time that came up earlier has gone on, and not jumped again. Either clock may drift."""
         if self._doubted is None:

@@ -9,12 +9,17 @@ is handled in small steps, between which the node does its other work.
   So are numbers that are over as a whole. What a DELETE had seen of a number is noted (``resets.py``).
 * When a set or map is over for good, its elements become tombstones, and so go as well. Its end row goes a
   frontier later, when no member has an element of that time (``model/frontier.py``).
+* A merge can store a *late* row: one that the frontier in effect already retires. Nodes that have removed it
+  refuse it, so Merkle roots differ for as long as it stays. It is removed ``LATE_MS`` later.
+* A node without an agreed time, as after a restart, misses the sweeps for expired values that the others
+  make. It notices that by its own clock, and starts an exchange, which brings it their husks.
 
 Directories of release 0.1.0 have no dues. So their first start begins a walk through all rows, which adds
 them, and removes the bytes of what has expired. Nothing else is removed before it ends.
 """
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvgossip.config import Tuning
@@ -33,7 +38,7 @@ from kvgossip.node.forgetting.resets import Resets
 from kvgossip.node.frontiers import META_FRONTIER, Frontiers
 from kvgossip.node.writing.admission import Admission
 from kvgossip.node.writing.journal import Journal
-from kvgossip.node.writing.staging import Ahead, Marks, Staging
+from kvgossip.node.writing.staging import Ahead, Marks, Staged, Staging
 from kvgossip.store.base import Mark, Store
 
 META_EXPIRED = "expired"
@@ -42,6 +47,10 @@ STEP_MS = 10
 """The pause between two steps. A step takes some 2 ms, so other work is never held up for long."""
 CORRUPT_MS = 60_000
 """The pause after a row on the way that cannot be read."""
+LATE_MS = 2_000
+"""How long a late row stays: long enough for the exchange that brought it to give it back to its sender."""
+MISSED_MS = 1_000
+"""How long after the time of a sweep a node checks whether it has missed it."""
 INDEX_BYTES = 256 << 10
 CHECKED_ROWS = 16
 """Rows that ``check_invariants`` looks at: it is called often."""
@@ -86,10 +95,13 @@ class Forgetting:
         admission: Admission,
         journal: Journal,
         tuning: Tuning,
+        want_exchange: Callable[[int], None],
         expired_ms: int,
         now_ms: int,
     ) -> None:
-        """``expired_ms``: what had expired by then has lost its bytes."""
+        """``want_exchange``: with any peer, given the monotonic time. ``expired_ms``: what had expired by
+        then has lost its bytes."""
+        self._want_exchange = want_exchange
         self._store = store
         self._staging = staging
         self._dues = staging.dues
@@ -114,6 +126,11 @@ class Forgetting:
         frontier tombstones went."""
         self._next_look_ms = now_ms + self._kept_ms
         self._next_step_ms = now_ms
+        self._next_check_ms = now_ms + MISSED_MS
+        self.has_late_rows = False
+        """True if late rows were committed, and ``react`` has not scheduled their removal yet."""
+        self._late_ms: int | None = None
+        """When to look for late rows."""
 
     @property
     def is_removing(self) -> bool:
@@ -154,6 +171,8 @@ class Forgetting:
         if self._admission.is_closed or self._was_discarded:
             return
         now_ms = now.monotonic_ms
+        if self._late_ms is not None and now_ms >= self._late_ms:
+            self._late_ms, self._looked_for = None, FIRST.name
         if self.has_new_frontier and not self._staging.is_staged(META_FRONTIER):
             # What was staged before the frontier is committed now, so the walk finds it.
             self._looked_for = self._frontiers.name
@@ -162,6 +181,8 @@ class Forgetting:
             self._walks.append(_Walk(TOMBSTONE, due_of_tombstone(self._frontiers.until)))
         if now_ms >= self._next_look_ms:
             self._look_for_expired(now)
+        if now_ms >= self._next_check_ms:
+            self._check_for_missed_sweep(now)
         if now_ms >= self._next_step_ms:
             self._next_step_ms = now_ms + STEP_MS
             try:
@@ -185,6 +206,17 @@ class Forgetting:
         else:
             self._is_resting = now_ms < self._rests_until_ms
 
+    def handle_committed(self, staged: Staged) -> None:
+        retires = self._frontiers.retires
+        self.has_late_rows = self.has_late_rows or any(
+            row.due >= END and row.entry is not None and retires(row.entry) for row in staged.rows.values()
+        )
+
+    def react(self, now: Now) -> None:
+        """Schedule the removal of late rows. If more keep coming, the periodic sweep removes them."""
+        if self.has_late_rows:
+            self.has_late_rows, self._late_ms = False, now.monotonic_ms + LATE_MS
+
     def handle_discarded(self) -> None:
         """What was staged is lost, the frontier perhaps: look at everything again once that is written."""
         self._was_discarded, self._is_resting = True, False
@@ -200,9 +232,12 @@ class Forgetting:
     def next_deadline_ms(self) -> int | None:
         if self._admission.is_closed or self._was_discarded:
             return None
+        look_ms = min(self._next_look_ms, self._next_check_ms)
+        if self._late_ms is not None:
+            look_ms = min(look_ms, self._late_ms)
         if self._has_work or self.has_new_frontier:
-            return min(self._next_look_ms, self._next_step_ms)
-        return self._next_look_ms
+            return min(look_ms, self._next_step_ms)
+        return look_ms
 
     def check_invariants(self) -> None:
         for walk in self._walks:
@@ -260,6 +295,14 @@ class Forgetting:
             self._stage_expired()
         if has_dues and self._dues.are_complete:
             self._walks.append(_Walk(1, until_ms))
+
+    def _check_for_missed_sweep(self, now: Now) -> None:
+        """This goes by the node's own clock. If that is wrong, the cost is one exchange too many."""
+        wall_ms, interval_ms = self._time.estimate(now) - MISSED_MS, 2 * self._kept_ms
+        self._next_check_ms = now.monotonic_ms + interval_ms - wall_ms % interval_ms
+        until_ms = self._last_expired_ms(wall_ms)
+        if until_ms > max(self._expired_ms, 0) and self._store.scan_dues(1, until_ms, rows_max=1):
+            self._want_exchange(now.monotonic_ms)
 
     def _stage_expired(self) -> None:
         self._staging.stage_meta(META_EXPIRED, self._expired_ms.to_bytes(8, "big"))
