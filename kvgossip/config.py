@@ -46,6 +46,8 @@ LOG_SINCE = 5
 """Who tells this or more understands what a push says about the log of its sender's writes."""
 HANDOVER_SINCE = 6
 """Who tells this or more answers a node that leaves, and asks which writes it holds."""
+BACKLOG_SINCE = 6
+"""A node with at least this feature level postpones anti-entropy while a peer announces more of a backlog."""
 FRAME_BYTES_MAX = 1 << 20
 """The largest frame between nodes. A batch, including its last entry, may fill half of a frame, which leaves
 room for the framing."""
@@ -114,10 +116,12 @@ class Tuning:
     times.
     """
 
-    chunks_in_flight_max: int = 8
-    """The number of chunks of one large entry that a node requests at a time.
+    chunks_in_flight_max: int = 32
+    """The maximum number of chunks of large entries that a node requests from one peer at a time. Within this
+    limit, the number adapts to the bandwidth and latency of the connection.
 
-    Raise it to fetch large entries faster from a distant peer. They then delay other traffic for longer.
+    Raise it to fetch large entries faster from a distant peer over a fast connection, at the cost of memory
+    on that peer. Keep it below 128, which would fill the peer's send queue.
     """
 
     transfer_bytes_max: int = 512 << 20

@@ -38,6 +38,7 @@ class Dispatch:
             message, news = codec.decode_frame(data)
             is_far = self._peers.is_far(sender)
             self._machines.traffic.count_received(message, len(data), is_far=is_far)
+            self._machines.outbox.backlog.note_frame(sender, len(data), now.monotonic_ms)
             self._receive(sender, message, news, now)
             return news is None and isinstance(message, _SPREADING)
         except RemoteError as error:

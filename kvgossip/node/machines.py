@@ -41,9 +41,10 @@ from kvgossip.node.writing.rows import Rows
 from kvgossip.node.writing.staging import Staging
 from kvgossip.node.writing.writer import Writer
 from kvgossip.protocol.aggregation import Aggregation
+from kvgossip.protocol.chunk_server import ChunkServer
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.rumor import RumorMonger
-from kvgossip.protocol.transfer import ChunkServer, Transfers
+from kvgossip.protocol.transfer import Transfers
 from kvgossip.store.base import Store
 from kvgossip.wire.messages import Carried, Offer
 

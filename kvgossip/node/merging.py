@@ -95,6 +95,8 @@ class Merging:
         self._merge(job, list(enumerate(entries)), now)
         for index, offer in enumerate(offers, start=len(entries)):
             self._take_offer(job, index, offer, now)
+        if job.fetching and isinstance(origin, RumorOrigin):
+            self._fetching = [earlier for earlier in self._fetching if not _is_repeated_by(earlier, job)]
         self._proceed(job)
 
     def handle_chunk(self, sender: Address, chunk: Chunk, now: Now) -> None:
@@ -102,6 +104,10 @@ class Merging:
         outcome = self._transfers.handle_chunk(sender, chunk, now.monotonic_ms)
         if outcome is not None:
             self._take_outcome(outcome, now)
+
+    def handle_connected(self, peer: Address, now_ms: int) -> None:
+        """There is a new connection with ``peer``."""
+        self._transfers.handle_connected(peer, now_ms)
 
     def handle_timer(self, now: Now) -> None:
         for outcome in self._transfers.handle_timer(now.monotonic_ms):
@@ -136,6 +142,9 @@ class Merging:
     def _take_outcome(self, outcome: Outcome, now: Now) -> None:
         """A transfer ended: stage what it brought for every job that waits for it."""
         name = (outcome.key, outcome.digest)
+        if outcome.failure:
+            key = repr(outcome.key[1:81])
+            self._journal.log("transfer-failed", peer=outcome.source, key=key, reason=outcome.failure)
         for job in [job for job in self._fetching if name in job.fetching]:
             self._fetching.remove(job)
             index = job.fetching.pop(name)
@@ -415,9 +424,24 @@ class Merging:
         """Fetch an offered entry, unless this node holds its effect already."""
         if isinstance(job.origin, RumorOrigin) and self._staging.holds(offer.dots):
             self._rumors.note_known(offer.key, offer.digest, job.sender)
+        elif self._has_version(offer):  # it came by another way while the offer was under way
+            return
         elif self._staging.why_full is not None:  # only values are so large
             self._refuse_for_room(job)
         elif self._transfers.begin(offer, job.sender, now.monotonic_ms):
             job.fetching[(offer.key, offer.digest)] = index
         else:
             job.refused_count += 1
+
+    def _has_version(self, offer: Offer) -> bool:
+        try:
+            mark = self._staging.find_mark(offer.key, {})
+        except CorruptRowError:
+            return False  # the merge reports it
+        return mark is not None and mark.digest == offer.digest and self._staging.holds(offer.dots)
+
+
+def _is_repeated_by(earlier: MergeJob, job: MergeJob) -> bool:
+    """True if the sender has given up on the push of ``earlier``, and offers the same entries in ``job``."""
+    is_rumor = isinstance(earlier.origin, RumorOrigin) and earlier.sender == job.sender
+    return is_rumor and not earlier.news and earlier.fetching.keys() <= job.fetching.keys()

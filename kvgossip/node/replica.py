@@ -284,6 +284,7 @@ class Replica:
         """There is a new connection with ``to``, whoever opened it."""
         if self._admission.is_started:
             self._peers.greet(to)
+            self._machines.merging.handle_connected(to, now.monotonic_ms)
             self._react(now)
 
     def handle_send_failed(self, to: Address, now: Now) -> None:

@@ -40,6 +40,7 @@ class Sending:
                     ready = self._peers.with_ages(ready, now)
                 data = codec.encode(ready, self._news_beside(ready, now))
                 self._traffic.count_sent(ready, len(data), is_far=self._peers.is_far(to))
+                self._outbox.backlog.note_frame(to, len(data), now.monotonic_ms)
                 self._journal.add(Send(to, data, _lane_of(ready)))
 
     def _news_beside(self, message: m.Message, now: Now) -> m.MemberNews | None:

@@ -10,13 +10,14 @@ from collections.abc import Mapping, Sequence
 
 from xxhash import xxh3_64_intdigest
 
-from kvgossip.config import LOG_SINCE, RumorDirection, RumorTargets, Tuning
+from kvgossip.config import BACKLOG_SINCE, LOG_SINCE, RumorDirection, RumorTargets, Tuning
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.model.member import Member
 from kvgossip.model.trail import NO_TRAIL, Trail
 from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.writing.staged_row import StagedRow
+from kvgossip.protocol.backlog import STALL_MS_MAX
 from kvgossip.protocol.exchanges.anti_entropy import AntiEntropy
 from kvgossip.protocol.held_news import HeldNews
 from kvgossip.protocol.members.member_table import MemberTable, addresses
@@ -48,6 +49,8 @@ class Spreading:
         self._live_count = 0
         self._healing_until_ms = 0
         """Until then a peer is taken to be sending much that this node has missed."""
+        self._announced_ms: dict[Address, int] = {}
+        """The peers that have announced more of that, and until when it is expected."""
 
     # -- queries
 
@@ -71,7 +74,9 @@ class Spreading:
 
     def is_healing(self, now_ms: int) -> bool:
         """True while logs carry much that this node or a peer has missed."""
-        return now_ms < self._healing_until_ms or self._log.is_healing(now_ms)
+        return now_ms < max([self._healing_until_ms, *self._announced_ms.values()]) or self._log.is_healing(
+            now_ms
+        )
 
     def counters(self) -> dict[str, int]:
         rumors, log = self._rumors, self._log
@@ -109,7 +114,7 @@ class Spreading:
         """Spread the news of a message, which is durable with ``rows``."""
         origin = job.origin
         note = origin.note if isinstance(origin, RumorOrigin) else None
-        if note == MISSED_NOTE:
+        if note is not None and _is_missed(note):
             if job.news:
                 self._healing_until_ms = now_ms + HEALING_MS
             return
@@ -154,7 +159,10 @@ class Spreading:
             self._log.close(now_ms)
             return
         members = sorted((peer.member for peer in live), key=lambda member: (member.peer, member.replica))
-        readers = {m.peer: LogPeer(m.peer, m.replica, m.features >= LOG_SINCE) for m in members}
+        readers = {
+            m.peer: LogPeer(m.peer, m.replica, m.features >= LOG_SINCE, m.features >= BACKLOG_SINCE)
+            for m in members
+        }
         readers.pop(table.me.peer, None)  # what this node was before its directory was deleted
         present = {member.replica for member in members}
         down = [peer.member.replica for peer in table.waited_for() if peer.member.replica not in present]
@@ -163,7 +171,11 @@ class Spreading:
 
     def handle_note(self, sender: Address, note: LogNote, now_ms: int) -> None:
         """A push from the log of ``sender`` has come."""
-        if not self._table.has_news:  # else the fingerprint is about to change
+        if _is_missed(note):
+            self._announced_ms = {peer: ms for peer, ms in self._announced_ms.items() if ms > now_ms}
+            if note.wait_ms or sender in self._announced_ms:
+                self._announced_ms[sender] = now_ms + min(note.wait_ms or HEALING_MS, STALL_MS_MAX)
+        elif not self._table.has_news:  # else the fingerprint is about to change
             self._held.handle_note(sender, note, now_ms)
 
     def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
@@ -180,6 +192,7 @@ class Spreading:
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         self._rumors.handle_send_failed(to, now_ms)
         self._log.handle_send_failed(to, now_ms)
+        self._announced_ms.pop(to, None)
 
     # -- time
 
@@ -200,6 +213,10 @@ class Spreading:
     def _pass_on_held(self, sender: Address, news: Sequence[_News], now_ms: int) -> None:
         for key, digest, row in news:
             self._rumors.make_hot(key, digest, sender, now_ms, _trail_of(row, digest), was_held=True)
+
+
+def _is_missed(note: LogNote) -> bool:
+    return note.members == NOT_ALL and note._replace(wait_ms=0) == MISSED_NOTE
 
 
 def _trail_of(row: StagedRow | None, digest: int) -> Trail:

@@ -1,6 +1,7 @@
 """Where the state machines put the messages that they send. The replica empties it after every input."""
 
 from kvgossip.model.ids import Address
+from kvgossip.protocol.backlog import Backlog
 from kvgossip.wire.messages import Message
 
 
@@ -10,6 +11,8 @@ class Outbox:
     def __init__(self) -> None:
         self.messages: list[tuple[Address, Message]] = []
         """Those that wait to be taken."""
+        self.backlog = Backlog()
+        """Which links may still be busy with earlier frames."""
 
     def send(self, to: Address, message: Message) -> None:
         self.messages.append((to, message))

@@ -11,6 +11,10 @@ push follows soon, an empty one says it.
 is back, it goes on at the end, and gets what it has missed beside the new writes (``protocol/missed.py``). An
 exchange follows in any case, so the log may be too short, or lost with a restart.
 
+**Slow links.** A distant peer may have more pushes in flight, within a window (``protocol/window.py``). After
+a timeout on a busy link (``protocol/backlog.py``), an empty push follows them as a probe. The peer
+acknowledges in order, so the pushes are sent again only if the probe is acknowledged before them.
+
 A push is a ``RumorPush`` whose sequence is the position behind its last entry. Positions begin at a number
 that differs for each start, far above the sequences of rumors. So no answer is taken for another one.
 
@@ -27,10 +31,19 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
-from kvgossip.protocol.missed import LOG_BYTES_MAX, MISSED_SEQUENCES, Missed, bytes_of
+from kvgossip.protocol.backlog import PushTimer
+from kvgossip.protocol.missed import (
+    DISTANT_PUSHES_MAX,
+    LOG_BYTES_MAX,
+    MISSED_SEQUENCES,
+    WINDOW_BYTES_MAX,
+    Missed,
+    bytes_of,
+)
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.pace import Pace
 from kvgossip.protocol.rumor import OVERTAKEN_BYTES, PUSHES_MAX, TIMEOUTS_MAX, encode_overtaken
+from kvgossip.protocol.window import Window
 from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
 
 LOG_SEQUENCES = 1 << 62
@@ -49,6 +62,8 @@ class LogPeer(NamedTuple):
     address: Address
     replica: ReplicaId
     knows_log: bool
+    takes_wait: bool = False
+    """True if it understands a note that announces more of what it has missed."""
 
 
 @dataclass(slots=True)
@@ -57,6 +72,7 @@ class _Push:
 
     sequence: int
     count: int
+    size: int
     sent_ms: int
     is_answered: bool = False
 
@@ -67,12 +83,16 @@ class _Reader:
 
     peer: LogPeer
     missed: Missed
+    timer: PushTimer
     began: int
     answered: int
     sent: int
     told: int = 0
     """The last position of which it was told that all have it."""
     pushes: deque[_Push] = field(default_factory=deque)
+    window: Window = field(default_factory=lambda: Window(WINDOW_BYTES_MAX))
+    probed: int = 0
+    """The position at which the last probe was sent, if the pushes before it were not repeated since."""
     round_trip_ms: int = 0
     """How long its answers have taken lately. A slow one counts at once, quick ones little by little."""
     timeouts: int = 0
@@ -82,6 +102,18 @@ class _Reader:
     @property
     def is_silent(self) -> bool:
         return self.timeouts >= TIMEOUTS_MAX
+
+    @property
+    def bytes_in_flight(self) -> int:
+        return sum(push.size for push in self.pushes)
+
+    @property
+    def has_room(self) -> bool:
+        """True if it may be sent another push."""
+        if len(self.pushes) < PUSHES_MAX:
+            return True
+        is_open = self.window.is_distant and len(self.pushes) < DISTANT_PUSHES_MAX
+        return is_open and self.bytes_in_flight < self.window.size
 
 
 class WriteLog:
@@ -153,8 +185,10 @@ class WriteLog:
                     self._outbox,
                     self._missed_sequences,
                     takes_many=peer.knows_log,
+                    takes_wait=peer.takes_wait,
                 )
-                reader = _Reader(peer, missed, position, position, position)
+                timer = PushTimer(peer.address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
+                reader = _Reader(peer, missed, timer, position, position, position)
                 self._bring_back(reader, now_ms)
             self._readers[peer.address] = reader
         gone = [reader for address, reader in before.items() if self._readers.get(address) is not reader]
@@ -207,12 +241,17 @@ class WriteLog:
         pushes, named = reader.pushes, (answer.sequence, len(answer.was_news), False)
         push = next((push for push in pushes if (push.sequence, push.count, push.is_answered) == named), None)
         if push is None:
+            if not answer.was_news and reader.answered < answer.sequence <= reader.probed:
+                self._go_back(reader, now_ms)
             return
         push.is_answered = True
-        reader.round_trip_ms = max(now_ms - push.sent_ms, reader.round_trip_ms * 7 // 8)
+        delay_ms = now_ms - push.sent_ms
+        reader.window.handle_response(push.size, delay_ms=delay_ms, in_flight=reader.bytes_in_flight)
+        reader.round_trip_ms = max(delay_ms, reader.round_trip_ms * 7 // 8)
         self.useful_count += answer.was_news.count(1)
         while pushes and pushes[0].is_answered:
             reader.answered, reader.timeouts = pushes.popleft().sequence, 0
+            reader.timer.restart(now_ms)
         self._settle(now_ms)
         if self._due_ms is None or self._end - reader.sent >= self._tuning.batch_rows_max:
             self._send(reader, now_ms)
@@ -240,10 +279,9 @@ class WriteLog:
                 self._go_back(reader, now_ms + self._tuning.rumor_interval_ms)
 
     def handle_timer(self, now_ms: int) -> None:
-        late_ms = now_ms - self._tuning.rumor_timeout_ms
         for reader in self._readers.values():
-            if reader.pushes and reader.pushes[0].sent_ms <= late_ms:
-                self._go_back(reader, now_ms)
+            if reader.pushes and reader.timer.deadline_ms <= now_ms:
+                self._time_out(reader, now_ms)
             reader.missed.handle_timer(now_ms)
         if self._due_ms is not None and self._due_ms <= now_ms:
             self._due_ms = None
@@ -259,7 +297,7 @@ class WriteLog:
         deadlines = [due_ms for due_ms in (self._due_ms, self._tell_ms) if due_ms is not None]
         for reader in self._readers.values():
             if reader.pushes:
-                deadlines.append(reader.pushes[0].sent_ms + self._tuning.rumor_timeout_ms)
+                deadlines.append(reader.timer.deadline_ms)
             if reader.missed.deadline_ms is not None:
                 deadlines.append(reader.missed.deadline_ms)
         return min(deadlines, default=None)
@@ -272,7 +310,7 @@ class WriteLog:
         for reader in self._readers.values():
             assert max(self._first, reader.began) <= reader.answered <= reader.sent <= self._end
             assert reader.answered + sum(push.count for push in reader.pushes) == reader.sent
-            assert len(reader.pushes) <= PUSHES_MAX
+            assert len(reader.pushes) <= DISTANT_PUSHES_MAX
             reader.missed.check_invariants()
             is_moved = reader.pushes or self._due_ms is not None or reader.is_silent
             assert is_moved or reader.sent == self._end, "writes that nothing will send"
@@ -289,7 +327,7 @@ class WriteLog:
     def _send(self, reader: _Reader, now_ms: int) -> None:
         """Send a peer as much as it may have unanswered."""
         rows_max = self._tuning.batch_rows_max
-        while reader.sent < self._end and len(reader.pushes) < PUSHES_MAX and not reader.is_silent:
+        while reader.sent < self._end and reader.has_room and not reader.is_silent:
             ready_ms = reader.again_ms
             if reader.pushes and self._end - reader.sent < rows_max:
                 ready_ms = reader.pushes[-1].sent_ms + GATHER_MS
@@ -298,7 +336,9 @@ class WriteLog:
                 return
             entries, overtaken = self._batch_at(reader.sent)
             reader.sent += len(entries)
-            reader.pushes.append(_Push(reader.sent, len(entries), now_ms))
+            if not reader.pushes:
+                reader.timer.restart(now_ms)
+            reader.pushes.append(_Push(reader.sent, len(entries), bytes_of(entries), now_ms))
             self._sent_count += len(entries)
             note = self._note()
             reader.told = note.had_to
@@ -323,10 +363,17 @@ class WriteLog:
                 size += OVERTAKEN_BYTES * len(dots)
         return tuple(entries), overtaken
 
+    def _time_out(self, reader: _Reader, now_ms: int) -> None:
+        if reader.timer.extend(now_ms):
+            reader.probed = reader.sent
+            self._outbox.send(reader.peer.address, RumorPush(reader.sent, (), ()))
+        else:
+            self._go_back(reader, now_ms)
+
     def _go_back(self, reader: _Reader, again_ms: int) -> None:
         """A push was not answered. It is sent once more, and after that the peer is silent."""
         reader.pushes.clear()
-        reader.sent, reader.again_ms = reader.answered, again_ms
+        reader.sent, reader.again_ms, reader.probed = reader.answered, again_ms, 0
         reader.timeouts += 1
         self._want_send(again_ms)
 

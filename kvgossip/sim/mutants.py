@@ -144,7 +144,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "chunks-merged-early",
         "protocol/transfer.py",
-        "if sum(map(len, transfer.chunks.values())) < transfer.offer.size:",
+        "if len(transfer.chunks) < len(_offsets_of(transfer.offer)):",
         "if not transfer.chunks:",
         "Convergence",
     ),

@@ -231,7 +231,10 @@ class LogNote(NamedTuple):
 NOT_ALL = 0
 """In the place of a fingerprint: some live member does not answer, so news is to be passed on."""
 MISSED_NOTE = LogNote(NOT_ALL, 1, 0)
-"""The push has writes that its receiver has missed while it was away. They are not to be passed on."""
+"""The push has writes that its receiver has missed while it was away. They are not to be passed on.
+
+From ``BACKLOG_SINCE`` on, this note may have a ``wait_ms``: more such writes follow within that time.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,11 +18,16 @@ def entries(names: str, data: bytes = b"1") -> tuple[Carried, ...]:
 class Hand:
     """More than three keys are much, and more than twenty too much."""
 
-    def __init__(self, *, takes_many: bool = True, **changes: int) -> None:
+    def __init__(self, *, takes_many: bool = True, takes_wait: bool = False, **changes: int) -> None:
         tuning = with_tuning(hot_after_exchange_max=3, rumors_hot_max=20, **changes)
         self.outbox = Outbox()
         self.missed = Missed(
-            Address("a:1"), tuning, self.outbox, count(MISSED_SEQUENCES), takes_many=takes_many
+            Address("a:1"),
+            tuning,
+            self.outbox,
+            count(MISSED_SEQUENCES),
+            takes_many=takes_many,
+            takes_wait=takes_wait,
         )
 
     def begin(self, lacked: tuple[Carried, ...], now_ms: int = 0) -> list[RumorPush]:
@@ -121,3 +126,25 @@ def test_returns_without_an_answer_do_not_send_the_same_entries_for_ever() -> No
         sent += hand.hear(now_ms)
         sent += hand.begin(entries("y"), now_ms + 500)
     assert sum(entries("x")[0] in push.entries for push in sent) <= 2 * TRIES_MAX
+
+
+def test_on_a_busy_link_a_timeout_sends_a_probe_and_only_its_answer_repeats_the_push() -> None:
+    hand = Hand()
+    (push,) = hand.begin(entries("wxyz"))
+    hand.outbox.backlog.note_frame(Address("a:1"), 200_000, 0)
+    hand.missed.handle_timer(1_000)
+    (probe,) = hand.take()
+    assert (probe.entries, hand.hear(1_500), hand.missed.busy_until_ms) == ((), [], 2_000 + HEALING_MS)
+    hand.answer(probe, 1_600)
+    assert [again.entries for again in hand.take()] == [push.entries]
+    hand.answer(probe, 1_700)
+    assert hand.take() == []
+
+
+def test_every_push_but_the_last_announces_more_to_a_peer_that_understands_it() -> None:
+    hand = Hand(takes_wait=True, batch_rows_max=2)
+    announcement, first = hand.begin(entries("uvwxyz"))
+    hand.answer(first, 300)
+    pushes = [announcement, first, *hand.take()]
+    assert [len(push.entries) for push in pushes] == [0, 2, 2, 2]
+    assert [push.note and push.note.wait_ms for push in pushes] == [1_000, 1_000, 1_300, 0]

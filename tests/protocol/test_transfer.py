@@ -5,8 +5,9 @@ from functools import partial
 from kvgossip.config import CHUNK_BYTES, MERGED_ENTRY_BYTES_MAX, Tuning
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address, Key
+from kvgossip.protocol.chunk_server import SERVED_KEPT_MS, ChunkServer
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.transfer import SERVED_KEPT_MS, TRIES_MAX, ChunkServer, Transfers
+from kvgossip.protocol.transfer import BUSY_TRIES_MAX, SUSPENDED_MS, TRIES_MAX, Outcome, Transfers
 from kvgossip.wire.messages import Chunk, ChunkAsk, Offer
 from tests.protocol.stores import kv, with_tuning
 
@@ -69,33 +70,129 @@ def test_at_most_so_many_chunks_are_under_way() -> None:
     assert hand.asks() == [(A, 2 * CHUNK_BYTES)]
 
 
-def test_a_lost_chunk_is_asked_for_again_counted_from_the_last_that_came() -> None:
+def test_a_timeout_counts_from_the_last_chunk_and_repeats_one_request_at_first() -> None:
     hand = Hand()
     hand.transfers.begin(OFFER, A, 0)
     hand.asks()
-    hand.transfers.handle_chunk(A, chunk(0), 900)
-    hand.transfers.handle_chunk(A, chunk(CHUNK_BYTES), 950)
-    assert hand.transfers.next_deadline_ms() == 1_950
-    assert hand.transfers.handle_timer(1_949) == []
-    assert hand.asks() == []
-    assert hand.transfers.handle_timer(1_950) == []
-    assert hand.asks() == [(A, 2 * CHUNK_BYTES), (A, 3 * CHUNK_BYTES)]
+    hand.transfers.handle_chunk(A, chunk(0), 400)
+    assert hand.transfers.next_deadline_ms() == 1_400
+    assert (hand.transfers.handle_timer(1_399), hand.asks()) == ([], [])
+    assert (hand.transfers.handle_timer(1_400), hand.asks()) == ([], [(A, OFFSETS[1])])
+    assert hand.transfers.next_deadline_ms() == 3_400
+    assert (hand.transfers.handle_timer(3_400), hand.asks()) == ([], [(A, OFFSETS[2]), (A, OFFSETS[3])])
 
 
-def test_a_silent_source_is_given_up_and_progress_resets_the_count() -> None:
+def test_the_timeout_follows_the_time_that_chunks_take() -> None:
     hand = Hand()
     hand.transfers.begin(OFFER, A, 0)
-    now_ms = 0
-    for _ in range(TRIES_MAX - 1):
-        now_ms += 1_000
-        assert hand.transfers.handle_timer(now_ms) == []
+    hand.transfers.handle_chunk(A, chunk(0), 900)
+    assert hand.transfers.next_deadline_ms() == 900 + 2 * 900
+
+
+def time_out(hand: Hand, count: int) -> tuple[int, list[Outcome]]:
+    """Let ``count`` deadlines pass. Returns the last one and all outcomes."""
+    now_ms, outcomes = 0, []
+    for _ in range(count):
+        now_ms = hand.transfers.next_deadline_ms() or 0
+        outcomes += hand.transfers.handle_timer(now_ms)
+        hand.asks()
+    return now_ms, outcomes
+
+
+def test_a_silent_source_is_given_up_and_a_chunk_of_any_entry_resets_the_count() -> None:
+    hand = Hand()
+    hand.transfers.begin(OFFER, A, 0)
+    hand.transfers.begin(Offer(kv("queued"), 5, len(DATA), ()), A, 0)
+    now_ms, outcomes = time_out(hand, TRIES_MAX - 1)
     hand.transfers.handle_chunk(A, chunk(0), now_ms)
-    for _ in range(TRIES_MAX - 1):
-        now_ms += 1_000
-        assert hand.transfers.handle_timer(now_ms) == []
-    [outcome] = hand.transfers.handle_timer(now_ms + 1_000)
-    assert (outcome.digest, outcome.data) == (OFFER.digest, None)
+    assert outcomes + time_out(hand, TRIES_MAX - 1)[1] == []
+    first, queued = time_out(hand, 1)[1]
+    assert (first.digest, first.data, queued.digest) == (OFFER.digest, None, 5)
+    assert "65,536 of 256,000 bytes" in first.failure
+
+
+def test_a_source_whose_link_is_busy_with_other_data_is_given_up_later() -> None:
+    hand = Hand()
+    hand.transfers.begin(OFFER, A, 0)
+    hand.outbox.backlog.note_frame(A, 1 << 20, 1_000_000)
+    assert time_out(hand, BUSY_TRIES_MAX - 1)[1] == []
+    assert len(time_out(hand, 1)[1]) == 1
+
+
+def suspended(tuning: Tuning | None = None) -> tuple[Hand, int]:
+    """A node whose transfer has failed after the first chunk, and the time."""
+    hand = Hand(tuning)
+    hand.transfers.begin(OFFER, A, 0)
+    hand.transfers.handle_chunk(A, chunk(0), 1)
+    return hand, time_out(hand, TRIES_MAX)[0]
+
+
+def test_a_failed_transfer_resumes_from_any_peer() -> None:
+    hand, now_ms = suspended()
+    hand.transfers.begin(OFFER, B, now_ms)
+    assert hand.asks() == [(B, offset) for offset in OFFSETS[1:]]
+    *_, outcome = (hand.transfers.handle_chunk(B, chunk(offset), now_ms) for offset in OFFSETS[1:])
+    assert outcome is not None
+    assert outcome.data == DATA
+
+
+def test_the_chunks_of_a_failed_transfer_are_dropped_after_a_while() -> None:
+    hand, now_ms = suspended()
+    assert time_out(hand, 1) == (now_ms + SUSPENDED_MS, [])
     assert hand.transfers.next_deadline_ms() is None
+
+
+def test_the_chunks_of_a_failed_transfer_give_way_to_a_new_one() -> None:
+    hand, now_ms = suspended(with_tuning(transfer_bytes_max=len(DATA)))
+    assert hand.transfers.begin(Offer(kv("other"), 5, CHUNK_BYTES, ()), A, now_ms)
+    assert hand.asks() == [(A, 0)]
+
+
+def test_all_transfers_from_a_peer_share_a_window_that_small_entries_may_exceed() -> None:
+    hand = Hand()
+    for digest in range(10):
+        hand.transfers.begin(Offer(KEY, digest, len(DATA), ()), A, 0)
+    assert hand.asks() == [(A, offset) for offset in OFFSETS]
+    hand.transfers.begin(Offer(kv("small"), 1, 5_000, ()), A, 0)
+    hand.transfers.begin(Offer(kv("other"), 1, CHUNK_BYTES, ()), B, 0)
+    assert hand.asks() == [(A, 0), (B, 0)]
+
+
+def test_small_entries_do_not_starve_a_large_one() -> None:
+    hand = Hand()
+    for digest in range(20):
+        hand.transfers.begin(Offer(KEY, digest, CHUNK_BYTES - 1, ()), A, 0)
+    hand.asks()
+    hand.transfers.begin(OFFER, A, 0)
+    assert hand.outbox.take() == [(A, ChunkAsk(KEY, OFFER.digest, 0))]
+
+
+def test_a_new_connection_repeats_all_requests() -> None:
+    hand = Hand()
+    hand.transfers.begin(OFFER, A, 0)
+    asked = hand.asks()
+    hand.transfers.handle_connected(B, 5)
+    hand.transfers.handle_connected(A, 5)
+    assert hand.asks() == asked
+
+
+def test_a_lost_chunk_is_requested_again_although_others_keep_arriving() -> None:
+    hand = Hand()
+    hand.transfers.begin(Offer(kv("lost"), 1, 5_000, ()), A, 0)
+    hand.transfers.begin(OFFER, A, 20_000)
+    hand.outbox.take()
+    hand.transfers.handle_chunk(A, chunk(0), 20_001)
+    assert (A, ChunkAsk(kv("lost"), 1, 0)) in hand.outbox.take()
+
+
+def test_a_version_that_is_gone_at_its_source_is_fetched_from_another_node_that_offered_it() -> None:
+    hand = Hand()
+    hand.transfers.begin(OFFER, A, 0)
+    hand.transfers.begin(OFFER, B, 0)
+    hand.transfers.handle_chunk(A, chunk(0), 1)
+    hand.asks()
+    assert hand.transfers.handle_chunk(A, chunk(CHUNK_BYTES, b""), 1) is None
+    assert hand.asks() == [(B, offset) for offset in OFFSETS[1:]]
 
 
 def test_a_version_that_is_gone_at_its_source_ends_the_transfer() -> None:
@@ -103,7 +200,7 @@ def test_a_version_that_is_gone_at_its_source_ends_the_transfer() -> None:
     hand.transfers.begin(OFFER, A, 0)
     outcome = hand.transfers.handle_chunk(A, chunk(CHUNK_BYTES, b""), 1)
     assert outcome is not None
-    assert outcome.data is None
+    assert (outcome.data, outcome.failure) == (None, "")
     assert hand.transfers.handle_chunk(A, chunk(0), 1) is None, "late chunks are ignored"
 
 

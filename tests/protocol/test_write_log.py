@@ -291,3 +291,15 @@ def test_a_client_that_waits_for_copies_ends_the_pause_and_the_next_one() -> Non
     assert shown(sent) == ["a:y", "b:y", "c:y"]
     hand.answer(sent, 63)
     assert shown(hand.send("z", 64)) == ["a:z", "b:z", "c:z"]
+
+
+@pytest.mark.parametrize(("is_lost", "again"), [(False, []), (True, ["a:x"])], ids=["slow", "lost"])
+def test_on_a_busy_link_a_push_is_repeated_only_if_a_probe_overtakes_it(
+    is_lost: bool, again: list[str]
+) -> None:
+    hand = Hand(A)
+    hand.outbox.backlog.note_frame(A.address, 200_000, 0)
+    sent = hand.send("x")
+    probes = hand.timer(1_002) + hand.timer(2_002)
+    assert shown(probes) == ["a:", "a:"]
+    assert shown(hand.answer(probes if is_lost else sent + probes, 2_500) + hand.timer(2_500)) == again

@@ -75,6 +75,7 @@ _EVENTS = {
         "secret-is-default",
         "seed-unresolved",
         "seeds-silent",
+        "transfer-failed",
         "writer-renewed",
     ),
     Level.INFO: (

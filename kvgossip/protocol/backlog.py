@@ -1,0 +1,61 @@
+"""Tells a slow link from a lost message, so that data which is still on its way is not sent again.
+
+The core cannot see the queues of a link. ``Backlog`` estimates how long they would stay busy with the large
+frames of both directions if the link carried only 256 kbit/s. On an idle link, a timeout means that the
+message is lost. On a busy one, ``PushTimer`` lets the sender wait longer. That costs little time, because the
+runtime reports the usual cause of loss, a broken connection, as soon as it happens.
+"""
+
+from kvgossip.model.ids import Address
+
+SLOW_BYTES_PER_MS = 32
+"""256 kbit/s, the slowest link on which nothing is sent twice."""
+LARGE_BYTES = 2 << 10
+"""Smaller frames do not count."""
+STALL_MS_MAX = 16_000
+"""The longest wait for a response on a busy link: two full batches at ``SLOW_BYTES_PER_MS``."""
+
+
+class Backlog:
+    """For each peer with recent traffic, the time until which its link may be busy."""
+
+    def __init__(self) -> None:
+        self._busy_until_ms: dict[Address, int] = {}
+
+    def note_frame(self, peer: Address, size: int, now_ms: int) -> None:
+        """A frame was sent to ``peer``, or came from it."""
+        if size < LARGE_BYTES:
+            return
+        if peer not in self._busy_until_ms:
+            recent_ms = now_ms - STALL_MS_MAX
+            self._busy_until_ms = {known: ms for known, ms in self._busy_until_ms.items() if ms > recent_ms}
+        until_ms = max(self._busy_until_ms.get(peer, 0), now_ms) + size // SLOW_BYTES_PER_MS
+        self._busy_until_ms[peer] = min(until_ms, now_ms + STALL_MS_MAX)
+
+    def is_busy(self, peer: Address, since_ms: int) -> bool:
+        """True if the link to ``peer`` may have been busy at ``since_ms`` or later."""
+        return peer in self._busy_until_ms and self._busy_until_ms[peer] > since_ms
+
+
+class PushTimer:
+    """The retransmission timer for the unacknowledged pushes to one peer."""
+
+    def __init__(self, peer: Address, timeout_ms: int, backlog: Backlog) -> None:
+        self._peer = peer
+        self._timeout_ms = timeout_ms
+        self._backlog = backlog
+        self._started_ms = 0
+        self.deadline_ms = 0
+
+    def restart(self, now_ms: int) -> None:
+        """The first push was sent, or one was acknowledged."""
+        self._started_ms = now_ms
+        self.deadline_ms = now_ms + self._timeout_ms
+
+    def extend(self, now_ms: int) -> bool:
+        """At the deadline, wait for another timeout if the pushes may still be queued. False if not."""
+        is_stalled = now_ms - self._started_ms >= STALL_MS_MAX
+        if is_stalled or not self._backlog.is_busy(self._peer, self.deadline_ms - self._timeout_ms):
+            return False
+        self.deadline_ms = now_ms + self._timeout_ms
+        return True

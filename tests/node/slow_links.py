@@ -1,0 +1,62 @@
+"""Replicas driven by hand, with links that have a bandwidth and a delay, and the runtime's send queues."""
+
+from collections import Counter, deque
+from collections.abc import Callable
+
+from kvgossip.model.ids import Address
+from kvgossip.runtime.links.send_queue import ByteBudget, SendQueue
+from kvgossip.wire import codec
+from kvgossip.wire import messages as m
+from tests.node.hand import Hand
+
+STEP_MS = 10
+
+
+class _Direction:
+    def __init__(self) -> None:
+        self.queue = SendQueue(ByteBudget())
+        self.free_ms = 0.0
+        self.under_way: deque[tuple[float, bytes]] = deque()
+
+
+class SlowLinks:
+    """A link between every two of ``hands``. Entries and chunk bytes are counted by their receiver."""
+
+    def __init__(self, hands: list[Hand], *, mbit: float, round_trip_ms: int = 150) -> None:
+        self._hands = {hand.address: hand for hand in hands}
+        self._bytes_per_ms = mbit * 125
+        self._delay_ms = round_trip_ms / 2
+        self._directions = {
+            (one, other.address): _Direction() for one in hands for other in hands if one is not other
+        }
+        self.entries: Counter[Address] = Counter()
+        self.chunk_bytes: Counter[Address] = Counter()
+
+    def run_until(self, holds: Callable[[], bool], ms_max: int) -> int:
+        """Returns how long it took."""
+        for ms in range(0, ms_max, STEP_MS):
+            if holds():
+                return ms
+            self._step()
+        raise AssertionError(f"not within {ms_max} ms")
+
+    def run(self, ms: int) -> None:
+        for _ in range(ms // STEP_MS):
+            self._step()
+
+    def _step(self) -> None:
+        for hand in self._hands.values():
+            hand.advance(STEP_MS)
+            hand.commit()
+            sends, hand.sends = hand.sends, []
+            for send in sends:
+                assert self._directions[hand, send.to].queue.push(send.data, send.lane)
+        for (sender, to), direction in self._directions.items():
+            while direction.free_ms < sender.ms + STEP_MS and (frame := direction.queue.pop()) is not None:
+                direction.free_ms = max(direction.free_ms, sender.ms) + len(frame) / self._bytes_per_ms
+                direction.under_way.append((direction.free_ms + self._delay_ms, frame))
+                message = codec.decode(frame)
+                self.entries[to] += len(getattr(message, "entries", ()))
+                self.chunk_bytes[to] += len(message.data) if isinstance(message, m.Chunk) else 0
+            while direction.under_way and direction.under_way[0][0] <= sender.ms:
+                self._hands[to].receive_bytes(sender, direction.under_way.popleft()[1])

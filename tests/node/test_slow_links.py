@@ -1,0 +1,89 @@
+"""Large values, bursts and backlogs over slow links: the link is filled, and nothing is sent twice."""
+
+import pytest
+
+from kvgossip.config import Tuning
+from kvgossip.model.value import Value
+from kvgossip.node.writing.changes import Write
+from tests.node.hand import Hand, kv, roots, run, with_tuning
+from tests.node.slow_links import SlowLinks
+
+COPIES_MAX = 1.15
+BODY = bytes(250)
+
+
+def cluster(count: int = 2, tuning: Tuning | None = None) -> list[Hand]:
+    hands = [Hand(f"n{n}", seeds=("n1",) * (n > 1), start=n, tuning=tuning) for n in range(1, count + 1)]
+    run(hands, 2_000)
+    return hands
+
+
+def write(hand: Hand, count: int, body: bytes = BODY, prefix: str = "") -> None:
+    writes = [Write(kv(f"{prefix}{hand.address}/{number}"), Value(body)) for number in range(count)]
+    hand.replica.write(writes, hand.now)
+    hand.pump()
+    hand.commit()
+
+
+def partition(hands: list[Hand]) -> None:
+    run(hands, 30_000, cut=hands)
+
+
+def entry_count(hand: Hand) -> int:
+    return hand.replica.status().entry_count
+
+
+@pytest.mark.parametrize("is_healing", [False, True], ids=["gossip", "anti-entropy"])
+def test_large_values_cross_a_narrow_link_once_and_small_writes_overtake_them(is_healing: bool) -> None:
+    one, two = hands = cluster()
+    if is_healing:
+        partition(hands)
+    write(one, 5, bytes(1_000_000))
+    links, began_ms = SlowLinks(hands, mbit=1), one.ms
+    links.run_until(lambda: entry_count(two) > 0, 20_000)
+    for size in (10, 10_000):
+        key = kv(f"small/{size}")
+        one.write(key, bytes(size))
+        links.run_until(lambda key=key: two.replica.read(key) is not None, 2_000)  # type: ignore[misc]
+    links.run_until(lambda: len(roots(hands)) == 1, 50_000 - (one.ms - began_ms))
+    links.run(3_000)
+    assert links.chunk_bytes[two.address] < 5_200_000
+    assert not [event for event in two.events if event.name == "transfer-failed"]
+
+
+def test_a_transfer_that_fails_is_logged_and_resumes_where_it_stopped() -> None:
+    one, two = hands = cluster()
+    write(one, 1, bytes(1_000_000))
+    links = SlowLinks(hands, mbit=1)
+    links.run_until(lambda: links.chunk_bytes[two.address] > 700_000, 10_000)
+    run(hands, 60_000, cut=hands)
+    (event,) = [event for event in two.events if event.name == "transfer-failed"]
+    assert event.fields["peer"] == one.address
+    assert "n1:1/0" in str(event.fields["key"])
+    links = SlowLinks(hands, mbit=1)
+    links.run_until(lambda: entry_count(two) == 1, 20_000)
+    assert links.chunk_bytes[two.address] < 500_000
+
+
+@pytest.mark.parametrize(("mbit", "writer_count"), [(1, 2), (0.256, 1)])
+def test_a_backlog_crosses_a_narrow_link_once(mbit: float, writer_count: int) -> None:
+    """With one writer, the other two could carry the same entries by anti-entropy."""
+    hands = cluster(4 - writer_count)
+    partition(hands)
+    for hand in hands[:writer_count]:
+        write(hand, 2_000)
+    links = SlowLinks(hands, mbit=mbit)
+    links.run_until(lambda: len(roots(hands)) == 1, 60_000)
+    links.run(3_000)
+    assert 2_000 <= links.entries[hands[-1].address] <= COPIES_MAX * 2_000
+
+
+@pytest.mark.parametrize("is_healing", [False, True], ids=["burst", "backlog"])
+def test_the_log_fills_a_fast_link_with_a_long_round_trip(is_healing: bool) -> None:
+    one, two = hands = cluster(tuning=with_tuning(batch_rows_max=50))
+    if is_healing:
+        partition(hands)
+    write(one, 3_000)
+    links = SlowLinks(hands, mbit=100, round_trip_ms=300)
+    links.run_until(lambda: entry_count(two) > 0, 10_000)
+    links.run_until(lambda: entry_count(two) == 3_000, 5 * 320)
