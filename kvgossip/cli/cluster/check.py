@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 ASK_AGAIN_S = 0.2
 RECENT_MS = 120_000
 """A member that has been silent for less may be restarting, or be hidden by a cached DNS record."""
+_MAY_PASS = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY)
+"""Errors after which ``--wait`` asks again."""
 _PRESENT = ("alive", "suspect")
 _MAY_LIVE = (REFUSED_BY, LEADS_HERE)
 """How the trouble with a member begins that may be healthy, whatever this node thinks of it."""
@@ -49,8 +51,8 @@ def add_command(commands: Commands) -> None:
         metavar="DURATION",
         type=timeout_s,
         default=0.0,
-        help="retry for up to this long until the nodes have converged, even while this node is starting"
-        " (default: check once)",
+        help="retry for up to this long until the nodes have converged, even while this node is starting,"
+        " and report how long that took (default: check once)",
     )
     add_output(parser, "table")
     add_url(parser)
@@ -61,15 +63,26 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import escape, print_json, print_rows
 
-    checked = _ask(Client(arguments.url), arguments.wait, arguments.member_count)
+    started_s = time.monotonic()
+    try:
+        checked = _ask(Client(arguments.url), arguments.wait, arguments.member_count)
+    except CommandError as error:
+        if not arguments.wait or error.code not in _MAY_PASS:
+            raise
+        raise CommandError(
+            f"{error}; gave up after {time.monotonic() - started_s:.1f} s", error.code
+        ) from None
+    waited_s = time.monotonic() - started_s
     members = checked["members"]
     assert isinstance(members, list)
     code = ExitCode.OK if checked["converged"] else ExitCode.UNHEALTHY
     if arguments.output == "json":
-        print_json(checked)
+        print_json({**checked, "waited_ms": round(waited_s * 1_000)} if arguments.wait else checked)
         return code
     rows = [_plain_row(member) if arguments.output == "plain" else _table_row(member) for member in members]
     print_rows(arguments.output, ("NODE", "STATE", "HEALTH", "ENTRIES", "ROOT"), rows)
+    if arguments.wait:
+        print(f"waited {waited_s:.1f} s", file=sys.stdout if arguments.output == "table" else sys.stderr)
     if arguments.output == "table":
         alone_because, refused_because = why_alone(checked), checked["refused_because"]
         if len(members) == 1 and not seeds_of(checked):
@@ -116,7 +129,7 @@ def _ask(client: "Client", wait_s: float, member_count: int | None) -> dict[str,
         try:
             checked = client.expect("GET", "/v1/cluster/check")
         except CommandError as error:
-            if is_last or error.code not in (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY):
+            if is_last or error.code not in _MAY_PASS:
                 raise
         else:
             members = checked["members"]

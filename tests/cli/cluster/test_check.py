@@ -1,6 +1,7 @@
 """What ``kvgossip check`` says of a cluster, for answers that real clusters seldom give."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -171,3 +172,34 @@ def test_a_node_that_does_not_respond_shows_no_stale_figures(
     assert capsys.readouterr().out.splitlines()[2].split() == ["n2", "alive", "–", "–", "no", "response"]
     assert main(["check", "-o", "plain"]) == ExitCode.UNHEALTHY
     assert capsys.readouterr().out.splitlines()[1] == "n2\talive\tok\t0\tno answer", "scripts parse this"
+
+
+def test_with_wait_it_says_how_long_it_waited(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    now_s = 0.0
+
+    def sleep(seconds: float) -> None:
+        nonlocal now_s
+        now_s += 1.25
+
+    def respond(*_: object) -> object:
+        if not responses:
+            raise CommandError("no connection", ExitCode.UNREACHABLE)
+        return responses.pop(0)
+
+    monkeypatch.setattr(check, "time", SimpleNamespace(monotonic=lambda: now_s, sleep=sleep))
+    monkeypatch.setattr(Client, "expect", respond)
+    responses = [converged(1), converged(1), converged(2)] * 3 + [converged(2)]
+    words = ["check", "--members", "2", "--wait", "5s"]
+    assert main(words) == ExitCode.OK
+    assert capsys.readouterr().out.endswith("waited 2.5 s\nconverged: all 2 nodes hold the same data\n")
+    assert main([*words, "-o", "json"]) == ExitCode.OK
+    assert json.loads(capsys.readouterr().out)["waited_ms"] == 2_500
+    assert main([*words, "-o", "plain"]) == ExitCode.OK
+    out, err = capsys.readouterr()
+    assert (len(out.splitlines()), err) == (2, "waited 2.5 s\n")
+    assert main(["check"]) == ExitCode.OK
+    assert "waited" not in capsys.readouterr().out
+    assert main(words) == ExitCode.UNREACHABLE
+    assert capsys.readouterr().err == "kvgossip: no connection; gave up after 5.0 s\n"
