@@ -2,89 +2,78 @@
 
     chaos.py [--rounds N] [--cut-s S] [--rng-seed N] URL...
 
-Pass one URL per node. The nodes must run with ``--allow-faults``: partitions are injected through
-``/v1/faults``, so the script needs no privileges on the hosts and works wherever the nodes run. It prints the
-random seed, which replays the same choices, and then one line per round. It exits with 0 after the last
-round, or with 1 if a read returns the wrong value or the nodes still differ ``CONVERGE_TIMEOUT_S`` after a
-partition has healed.
+Each round is a small run of ``kvgossip bench partition`` with randomly chosen sides, so the script needs the
+kvgossip package, which the image has. Pass one URL per node. The nodes must run with ``--allow-faults``. It
+prints the random seed, which replays the same choices, and then one line per round. It exits with 0 after the
+last round, or with 1 if a request fails, a key is wrong, or the nodes still differ ``CONVERGE_TIMEOUT_S``
+after a partition has healed. However it ends, it heals the partition and deletes its keys under ``chaos/``.
 
 If the nodes use accounts, set ``KVGOSSIP_TOKEN_FILE`` to a file with a token that has the ``operate`` and
 ``write`` permissions. If they use TLS, set ``SSL_CERT_FILE`` to their CA certificate.
 """
 
 import argparse
-import json
+import asyncio
 import os
 import random
 import sys
-import time
+from itertools import count, islice
 from pathlib import Path
-from urllib.error import URLError
-from urllib.request import Request, urlopen
+
+from kvgossip.cli.bench.experiment import Plan, run_experiment
+from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
+from kvgossip.cli.bench.progress import Progress
+from kvgossip.cli.bench.running_nodes import running_nodes
+from kvgossip.cli.bench.tasks import run_interruptibly
+from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.client.errors import SettingError
+from kvgossip.client.nodes.access import Access, Names, find_token
 
 CONVERGE_TIMEOUT_S = 60.0
-KEYS_A_SIDE = 20
+KEYS = 60
 POLL_S = 0.1
+NAMES = Names(url="URL", ca_file="SSL_CERT_FILE", token="KVGOSSIP_TOKEN_FILE")
 
 
-class Node:
-    def __init__(self, url: str, headers: dict[str, str]) -> None:
-        self.url = url.rstrip("/")
-        self.headers = headers
-        self.name = ""
-
-    def request(self, method: str, path: str, body: bytes | None = None) -> bytes:
-        request = Request(self.url + path, data=body, headers=self.headers, method=method)
-        with urlopen(request, timeout=10.0) as answer:
-            return bytes(answer.read())
-
-    def root(self) -> str:
-        return str(json.loads(self.request("GET", "/v1/status"))["root"])
-
-    def wait_ready(self) -> None:
+async def wait_until_ready(nodes: list[NodeClient]) -> None:
+    """Compose starts this script together with the nodes, so wait for as long as they take."""
+    for node in nodes:
         while True:
             try:
-                self.name = json.loads(self.request("GET", "/v1/status"))["node"]
-                return
-            except (URLError, OSError):
-                time.sleep(POLL_S)
-
-    def cut_off(self, others: "list[Node]") -> None:
-        names = [other.name for other in others]
-        self.request("POST", "/v1/faults", json.dumps({"drop_to": names, "drop_from": names}).encode())
-
-    def heal(self) -> None:
-        self.request("DELETE", "/v1/faults")
+                if (await node.json("GET", "/v1/status"))["is_ready"]:
+                    break
+            except CommandError as error:
+                if error.code not in (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY):
+                    raise
+            await asyncio.sleep(POLL_S)
 
 
-def run_round(nodes: list[Node], number: int, cut_s: float, rng: random.Random) -> str:
-    """Returns what to say of it. Raises ``AssertionError`` if the nodes do not agree in the end."""
-    size = rng.randint(1, len(nodes) - 1)
-    one = rng.sample(nodes, size)
-    two = [node for node in nodes if node not in one]
-    expected: dict[str, bytes] = {}
-    for side, others in ((one, two), (two, one)):
-        for node in side:
-            node.cut_off(others)
-    for mark, side in (("a", one), ("b", two)):
-        for index in range(KEYS_A_SIDE):
-            key = f"/v1/kv/chaos/{number}/{mark}/{index}"
-            expected[key] = f"{mark}{index} of round {number}".encode()
-            rng.choice(side).request("PUT", key, expected[key])
-            rng.choice(side).request("PUT", f"/v1/kv/chaos/both/{index}", expected[key])
-    time.sleep(cut_s)
-    for node in nodes:
-        node.heal()
-    healed_s = time.monotonic()
-    while len({node.root() for node in nodes}) > 1:
-        assert time.monotonic() - healed_s < CONVERGE_TIMEOUT_S, "the nodes hold different data"
-        time.sleep(POLL_S)
-    taken_s = time.monotonic() - healed_s
-    for key, value in expected.items():
-        found = rng.choice(nodes).request("GET", key)
-        assert found == value, f"{key} reads as {found!r}, not {value!r}"
-    sides = " | ".join(" ".join(sorted(node.name for node in side)) for side in (one, two))
-    return f"round {number}: split {sides}, {len(expected)} keys, converged {taken_s:.2f} s after healing"
+async def run_round(nodes: list[NodeClient], cut_s: float, rng: random.Random) -> str:
+    """Return a summary of the round. Raises ``CommandError`` if it fails."""
+    side = rng.sample(range(len(nodes)), rng.randint(1, len(nodes) - 1))
+    async with running_nodes(nodes, side, Progress(), "chaos/") as cluster:
+        plan = Plan(KEYS, KEYS, cut_s, CONVERGE_TIMEOUT_S, samples_keys=False)
+        outcome = await run_experiment(cluster, plan, rng, Progress())
+    if problems := [*outcome.verification.examples, *outcome.errors]:
+        raise CommandError("; ".join(problems))
+    return (
+        f"split {outcome.describe_sides()}, {KEYS} keys, converged {outcome.converged_s:.2f} s after healing"
+    )
+
+
+async def run_rounds(nodes: list[NodeClient], rounds: int | None, cut_s: float, rng: random.Random) -> int:
+    number = 1
+    try:
+        await wait_until_ready(nodes)
+        for number in islice(count(1), rounds):
+            print(f"round {number}: {await run_round(nodes, cut_s, rng)}", flush=True)
+    except (CommandError, SettingError) as error:
+        print(f"round {number}: {error}", flush=True)
+        return ExitCode.FAILURE
+    finally:
+        close_all(nodes)
+    return ExitCode.OK
 
 
 def main() -> int:
@@ -98,23 +87,20 @@ def main() -> int:
     options = parser.parse_args()
     if len(options.urls) < 2:
         parser.error("a partition needs at least two nodes; pass one URL per node")
+    if (options.rounds or 0) < 0:
+        parser.error("--rounds must not be negative")
+    token_file = os.environ.get("KVGOSSIP_TOKEN_FILE")
+    try:
+        access = Access(NAMES, token=find_token(Path(token_file) if token_file else None, ""))
+        nodes = clients_of(Nodes(",".join(options.urls), access=access))
+    except SettingError as error:
+        parser.error(str(error))
     print(f"chaos: --rng-seed {options.rng_seed}", flush=True)
     rng = random.Random(options.rng_seed)
-    token_file = os.environ.get("KVGOSSIP_TOKEN_FILE")
-    token = Path(token_file).read_text().strip() if token_file else ""
-    headers = {"Authorization": f"Bearer {token}"} if token else {}
-    nodes = [Node(url, headers) for url in options.urls]
-    for node in nodes:
-        node.wait_ready()
-    number = 0
-    while options.rounds is None or number < options.rounds:
-        number += 1
-        try:
-            print(run_round(nodes, number, options.cut_s, rng), flush=True)
-        except (AssertionError, URLError, OSError) as error:
-            print(f"round {number}: {error}", flush=True)
-            return 1
-    return 0
+    try:
+        return run_interruptibly(run_rounds(nodes, options.rounds, options.cut_s, rng))
+    except KeyboardInterrupt:
+        return ExitCode.INTERRUPTED
 
 
 if __name__ == "__main__":

@@ -87,6 +87,7 @@ GROUPS = {
     },
     "Tools": {
         "demo": "demo.command",
+        "bench": "bench.command",
         "sim": "simulator.sim",
         "completion": "completion",
         "help": "help_command",
@@ -126,7 +127,9 @@ def main(argv: Sequence[str] | None = None) -> int:
             )
             return ExitCode.OK
         if "url" in arguments:
-            arguments.url = _nodes(arguments, found)
+            arguments.url = _nodes(arguments, arguments.url, found)
+        if getattr(arguments, "explicit_url", None) is not None:
+            arguments.explicit_url = _nodes(arguments, arguments.explicit_url, found)
         if arguments.path[0] in _TAKE_A_PREFIX:
             from kvgossip.cli.flags.prefixed import warn_of_patterns
 
@@ -172,11 +175,11 @@ class _TopParser(Parser):
         return self.format_usage() + overview(self, GROUPS)
 
 
-def _nodes(arguments: argparse.Namespace, found: Mapping[Setting, Found]) -> Nodes:
+def _nodes(arguments: argparse.Namespace, url: str, found: Mapping[Setting, Found]) -> Nodes:
     """Whom the command asks, and how. Raises ``CommandError``."""
     sources = {setting.key: given.source for setting, given in found.items()}
-    url, ca_file, token_file, certificate = arguments.url, arguments.ca_file, arguments.token_file, None
-    if sources["url"] == "default":
+    ca_file, token_file, certificate = arguments.ca_file, arguments.token_file, None
+    if sources.get("url") == "default":
         from kvgossip.cli.this_machine import node_of
 
         here = settings_of_node(arguments, os.environ, OF_A_NODE)

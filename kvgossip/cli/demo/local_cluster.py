@@ -1,6 +1,6 @@
 """Nodes as processes on loopback, with real data directories, that leave nothing behind.
 
-``kvgossip demo``, the benchmarks and the tests on real processes start their clusters with it.
+``kvgossip demo``, ``kvgossip bench``, the other benchmarks and the tests on real processes all use it.
 """
 
 import os
@@ -172,6 +172,14 @@ class LocalCluster:
             log = self.directory / f"{name}.log"
             self.nodes.append(NodeProcess(name, api, peer, data_dir, log, command, tuning=tuning))
 
+    def advertise(self, addresses: Sequence[str]) -> None:
+        """Make the nodes reach each other only at ``addresses``, such as relays. Call it before starting."""
+        for node, own in zip(self.nodes, addresses, strict=True):
+            node.command += ["--advertise-peer", own]
+            if "--seeds" in node.command:
+                seeds = ",".join(address for address in addresses if address != own)
+                node.command[node.command.index("--seeds") + 1] = seeds
+
     def start(self) -> None:
         """Start all processes. They are not ready yet."""
         for node in self.nodes:
@@ -185,6 +193,12 @@ class LocalCluster:
         """Raise ``ClusterError`` if a node has died."""
         for node in self.nodes:
             node.check_alive()
+
+    def kill(self) -> None:
+        """Send SIGKILL to every node that was started."""
+        for node in self.nodes:
+            if node.started is not None:
+                node.kill()
 
     def stop(self) -> None:
         """Stop all nodes and remove every file. Safe to call at any moment, and twice."""

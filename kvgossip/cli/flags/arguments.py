@@ -31,6 +31,11 @@ def add_url(parser: argparse.ArgumentParser) -> None:
         default=DEFAULT_URL,
         help=f"the node to connect to; with several URLs, {others} (default: {DEFAULT_URL})",
     )
+    add_access(group)
+
+
+def add_access(group: argparse._ArgumentGroup) -> None:
+    """The flags that say how to connect to a node."""
     group.add_argument(
         "--timeout",
         metavar="DURATION",

@@ -57,6 +57,10 @@ _NOT_TYPED = "\u00a0\u2018\u2019\u201c\u201d\u201e"
 """Spaces and quotation marks that look right in a file, and are none in TOML."""
 _OF_ACCOUNTS = ("read", "write", "observe", "operate", "make_token", "password_file", "keep_old", "drop_old")
 _OF_INVITATIONS = ("lasts_ms", "at", "list", "take_back")
+_OF_BENCHMARKS = (
+    *("node_count", "key_count", "difference_count", "run_count", "partition_s", "plot_file"),
+    *("rtt_ms", "link_bytes_per_s", "explicit_url"),
+)
 ABOUT_ONE_CALL = (
     "count",
     "format",
@@ -69,6 +73,7 @@ ABOUT_ONE_CALL = (
     "type",
     *_OF_INVITATIONS,
     *_OF_ACCOUNTS,
+    *_OF_BENCHMARKS,
 )
 """Flags that are no settings: a variable that somebody has forgotten would let every value expire."""
 _NO_SETTINGS = ("help", "version", "config", "print_config", *ABOUT_ONE_CALL)

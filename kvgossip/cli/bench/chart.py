@@ -1,0 +1,29 @@
+"""A chart for the terminal: how much data is still missing, over the time since the heal."""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from math import ceil
+
+HEIGHT = 8
+COLUMNS_MIN, COLUMNS_MAX = 20, 64
+_LABELS = {HEIGHT: "100%", HEIGHT // 2: "50%"}
+_MARGIN = 5
+
+
+def chart_lines(points: Sequence[tuple[float, float]], width: int, *, is_ascii: bool = False) -> list[str]:
+    """Draw ``points``, which are ascending seconds from 0 with a share from 0 to 1, as an area chart."""
+    blocks, (axis, tick, corner, line) = (" ...::::#", "|++-") if is_ascii else (" ▁▂▃▄▅▆▇█", "│┤└─")
+    columns = max(COLUMNS_MIN, min(COLUMNS_MAX, width - _MARGIN - 2))
+    times = [at_s for at_s, _ in points]
+    end_s = times[-1]
+    shares = [points[bisect_right(times, end_s * (at + 0.5) / columns) - 1][1] for at in range(columns)]
+    eighths = [ceil(share * HEIGHT * 8) for share in shares]  # a small remainder stays visible
+    lines = []
+    for row in range(HEIGHT, 0, -1):
+        cells = "".join(blocks[max(0, min(8, height - (row - 1) * 8))] for height in eighths)
+        lines.append(f"{_LABELS.get(row, ''):>{_MARGIN - 1}} {tick if row in _LABELS else axis}{cells}")
+    lines.append(f"{'0%':>{_MARGIN - 1}} {corner}{line * columns}")
+    first, middle, last = "0", f"{end_s / 2:.2f}", f"{end_s:.2f} s"
+    left = first.ljust((columns - len(middle)) // 2) + middle
+    lines.append(" " * (_MARGIN + 1) + left + last.rjust(columns - len(left)))
+    return [line.rstrip() for line in lines]

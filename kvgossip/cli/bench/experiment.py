@@ -1,0 +1,316 @@
+"""One run of the partition benchmark: fill, partition, write on both sides, heal, verify.
+
+Time zero is the moment at which healing begins. The nodes have *converged* when their Merkle roots are equal.
+Roots may never be equal while other clients are writing, so it also counts if the clock of every node covers
+all that any node held at time zero. Clients read from all nodes from before the partition until after that.
+"""
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from random import Random
+from typing import NamedTuple, Protocol
+
+from kvgossip.cli.bench.link import EmulatedLink
+from kvgossip.cli.bench.load import Requests
+from kvgossip.cli.bench.node_client import NodeClient, Status
+from kvgossip.cli.bench.progress import Progress
+from kvgossip.cli.bench.tasks import finish, gather_all, task_group
+from kvgossip.cli.bench.verification import MissingSample, Verification, batches, verify
+from kvgossip.cli.bench.workload import Operation, Workload, json_record
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.plural import counted
+
+READS_HZ = 100.0
+WRITES_HZ_MAX = 1_000.0
+POLL_S = 0.05
+SAMPLE_S = 0.04
+TRAFFIC_S = 0.5
+
+
+class Partition(Protocol):
+    """A way to separate nodes from each other."""
+
+    async def cut(self, side: Sequence[int]) -> None:
+        """Separate the nodes with these indexes from all others."""
+
+    async def hold(self) -> None:
+        """Do whatever keeps the partition in place. It runs in the background, and may return at once."""
+
+    async def heal(self) -> float:
+        """End the partition, and return the monotonic time at which that began."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """The nodes to measure. ``side`` has the indexes of those on one side of the partition."""
+
+    nodes: Sequence[NodeClient]
+    side: Sequence[int]
+    partition: Partition
+    prefix: str
+    link: EmulatedLink | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    key_count: int
+    difference_count: int
+    partition_s: float
+    """The minimum duration of the partition. It lasts longer if the writes need more time."""
+    patience_s: float = 300.0
+    """How long to wait for the nodes to agree."""
+    margin_s: float = 0.0
+    """How long to keep measuring before the partition and after convergence."""
+    make_value: Callable[[Random], bytes] = json_record
+    samples_keys: bool = True
+    """Whether to estimate ``Outcome.missing``, which adds some reads during the heal."""
+
+
+class TrafficSample(NamedTuple):
+    """Running totals at a monotonic time."""
+
+    at_s: float
+    message_bytes: int
+    link_bytes: int
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What a run measured. Times named ``at_s`` are monotonic, and durations start at the heal."""
+
+    workload: Workload
+    sides: tuple[list[int], list[int]]
+    names: list[str] = field(default_factory=list)
+    cut_at_s: float = 0.0
+    healed_at_s: float = 0.0
+    converged_s: float = 0.0
+    members_alive_s: float = 0.0
+    sent: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """What all nodes sent from the heal to convergence, by ``bytes`` or ``messages`` and kind of message."""
+    frame_bytes: int = 0
+    """The size of those messages after compression."""
+    link_bytes: int | None = None
+    """What crossed the emulated link in that time, if there is one."""
+    missing: list[tuple[float, float]] = field(default_factory=list)
+    """Seconds since the heal, and the share of the differences that had not been replicated by then."""
+    traffic: list[TrafficSample] = field(default_factory=list)
+    reads: Requests = field(default_factory=Requests)
+    writes: Requests = field(default_factory=Requests)
+    verification: Verification = field(default_factory=Verification)
+
+    @property
+    def message_bytes(self) -> int:
+        """The size of all messages in ``sent``, before compression and encryption."""
+        return _bytes_in(self.sent)
+
+    @property
+    def lacked_bytes(self) -> int:
+        """The size of the entries that the nodes lacked, counted once for each node that lacked them."""
+        return sum(len(nodes) * self.workload.missing_bytes(side) for side, nodes in enumerate(self.sides))
+
+    @property
+    def errors(self) -> Counter[str]:
+        return self.reads.errors + self.writes.errors
+
+    def describe_sides(self) -> str:
+        return " | ".join(" ".join(self.names[node] for node in side) for side in self.sides)
+
+
+async def run_experiment(cluster: Cluster, plan: Plan, rng: Random, progress: Progress) -> Outcome:
+    """Raises ``CommandError``, and may then leave the cluster partitioned. Wrong keys are no error here."""
+    return await _Experiment(cluster, plan, rng, progress).run()
+
+
+class _Experiment:
+    def __init__(self, cluster: Cluster, plan: Plan, rng: Random, progress: Progress) -> None:
+        self._cluster = cluster
+        self._nodes = cluster.nodes
+        self._plan = plan
+        self._progress = progress
+        self._workload = Workload(cluster.prefix, plan.key_count, rng, plan.make_value)
+        self._rng = Random(rng.random())  # how much is drawn from it depends on timing
+        others = [index for index in range(len(cluster.nodes)) if index not in cluster.side]
+        self._outcome = Outcome(self._workload, (sorted(cluster.side), others))
+        self._sides = [[cluster.nodes[index] for index in side] for side in self._outcome.sides]
+        self._replicas: set[str] = set()
+        self._is_measuring = True
+
+    async def run(self) -> Outcome:
+        plan, partition, outcome = self._plan, self._cluster.partition, self._outcome
+        await self._fill()
+        operations = self._workload.draw_operations(plan.difference_count)
+        if self._cluster.link is not None:
+            self._cluster.link.limit_bandwidth()
+        async with task_group() as group:
+            group.create_task(outcome.reads.send(self._keys_to_read(), READS_HZ, self._read))
+            group.create_task(self._sample_traffic())
+            await asyncio.sleep(plan.margin_s)
+            outcome.cut_at_s = time.monotonic()
+            await finish(partition.cut(self._cluster.side))  # or a rule could arrive after the cleanup
+            holding = group.create_task(partition.hold())
+            await self._diverge(operations)
+            await self._heal()
+            holding.cancel()
+            await asyncio.sleep(plan.margin_s)
+            self._is_measuring = False
+        self._progress.begin(f"Verifying every key on all {len(self._nodes)} nodes")
+        outcome.verification = await verify(
+            self._nodes, self._workload, lambda count: self._progress.advance(count / plan.key_count)
+        )
+        return outcome
+
+    async def _fill(self) -> None:
+        self._progress.begin(f"Loading {counted(self._plan.key_count, 'key')}")
+        statuses = await _statuses(self._nodes)
+        self._outcome.names = [status.name for status in statuses]
+        self._replicas = {status.replica for status in statuses}
+        await self._wait(self._are_all_alive, "the nodes did not see each other as alive")
+        loaded = 0
+        for batch in batches(self._workload.initial_values()):
+            await finish(self._nodes[0].put_all(batch))
+            loaded += len(batch)
+            self._progress.advance(loaded / self._plan.key_count)
+        await self._wait_for_agreement(self._nodes, "the loaded keys did not reach every node")
+
+    async def _diverge(self, operations: list[Operation]) -> None:
+        sizes = "+".join(str(len(side)) for side in self._sides)
+        changed = counted(self._plan.difference_count, "key")
+        self._progress.begin(f"Changing {changed} during a {sizes} partition")
+        sent_count = 0
+
+        async def write(operation: Operation) -> None:
+            nonlocal sent_count
+            sent_count += 1
+            self._progress.advance(sent_count / len(operations))
+            try:
+                dot, stamp = await self._rng.choice(self._sides[operation.side]).write(operation)
+            except CommandError:
+                self._workload.uncertain.add(operation.name)
+                raise
+            self._workload.record(operation, dot, stamp)
+
+        ends_s = time.monotonic() + self._plan.partition_s
+        rate_hz = len(operations) / max(self._plan.partition_s, len(operations) / WRITES_HZ_MAX)
+        await self._outcome.writes.send(operations, rate_hz, write)
+        if not self._workload.differing_count:
+            raise CommandError(f"every write failed: {next(iter(self._outcome.writes.errors))}")
+        await asyncio.sleep(max(0.0, ends_s - time.monotonic()))
+        for side in self._sides:
+            await self._wait_for_agreement(side, "the nodes on one side of the partition did not agree")
+
+    async def _heal(self) -> None:
+        outcome = self._outcome
+        self._progress.begin("Healing the partition")
+        sample = MissingSample(self._sides, self._workload, self._rng) if self._plan.samples_keys else None
+        before = await _statuses(self._nodes)
+        if _agree(before, before):
+            raise CommandError("the partition had no effect: both sides hold the same data before the heal")
+        link_bytes = self._link_bytes()
+        outcome.healed_at_s = await self._cluster.partition.heal()
+        outcome.missing.append((0.0, 1.0))
+        async with task_group() as group:
+            group.create_task(self._time_membership())
+            sampling = group.create_task(self._sample_keys(sample))
+            after = await self._wait_for_agreement(self._nodes, "the nodes did not converge", before)
+            outcome.converged_s = self._since_heal_s()
+            sampling.cancel()
+            outcome.missing.append((outcome.converged_s, 0.0))
+            outcome.sent = _sent(after) - _sent(before)
+            outcome.frame_bytes = _frame_bytes(after) - _frame_bytes(before)
+            if self._cluster.link is not None:
+                outcome.link_bytes = self._link_bytes() - link_bytes
+            if not self._plan.margin_s:  # or the periodic samples go on
+                self._note_traffic(after)
+
+    async def _time_membership(self) -> None:
+        await self._wait(self._are_all_alive, "the nodes did not see each other as alive after the heal")
+        self._outcome.members_alive_s = self._since_heal_s()
+
+    async def _sample_keys(self, sample: MissingSample | None) -> None:
+        while sample is not None:
+            await asyncio.sleep(max(SAMPLE_S, self._since_heal_s() / 100))
+            share = await sample.read_share()
+            self._outcome.missing.append((self._since_heal_s(), share))
+            self._progress.advance(1 - share)
+
+    async def _sample_traffic(self) -> None:
+        while self._is_measuring:
+            self._note_traffic(await _statuses(self._nodes))
+            await asyncio.sleep(TRAFFIC_S)
+
+    def _note_traffic(self, statuses: Sequence[Status]) -> None:
+        sample = TrafficSample(time.monotonic(), _bytes_in(_sent(statuses)), self._link_bytes())
+        self._outcome.traffic.append(sample)
+
+    def _keys_to_read(self) -> Iterator[int]:
+        while self._is_measuring:
+            yield self._rng.randrange(self._plan.key_count)
+
+    async def _read(self, index: int) -> None:
+        await self._rng.choice(self._nodes).read(self._workload.name_at(index))
+
+    async def _wait_for_agreement(
+        self, nodes: Sequence[NodeClient], failure: str, earlier: Sequence[Status] = ()
+    ) -> list[Status]:
+        """Wait until all ``nodes`` hold what any of them held ``earlier``, or else holds now."""
+        latest: list[Status] = []
+
+        async def agree() -> bool:
+            nonlocal earlier, latest
+            latest = await _statuses(nodes)
+            earlier = earlier or latest
+            return _agree(latest, earlier)
+
+        await self._wait(agree, failure)
+        return latest
+
+    async def _are_all_alive(self) -> bool:
+        return all(
+            self._replicas <= {member["replica"] for member in members if member["state"] == "alive"}
+            for members in await gather_all(node.members() for node in self._nodes)
+        )
+
+    async def _wait(self, is_done: Callable[[], Awaitable[bool]], failure: str) -> None:
+        deadline_s = time.monotonic() + self._plan.patience_s
+        while not await is_done():
+            if time.monotonic() > deadline_s:
+                raise CommandError(f"{failure} within {self._plan.patience_s:.0f} s", ExitCode.UNHEALTHY)
+            await asyncio.sleep(POLL_S)
+
+    def _link_bytes(self) -> int:
+        return 0 if self._cluster.link is None else self._cluster.link.sent_bytes
+
+    def _since_heal_s(self) -> float:
+        return time.monotonic() - self._outcome.healed_at_s
+
+
+async def _statuses(nodes: Sequence[NodeClient]) -> list[Status]:
+    return await gather_all(node.status() for node in nodes)
+
+
+def _agree(statuses: Sequence[Status], earlier: Sequence[Status]) -> bool:
+    if len({status.root for status in statuses}) == 1:
+        return True
+    return all(status.clock.includes(old.clock) for status in statuses for old in earlier)
+
+
+def _sent(statuses: Sequence[Status]) -> Counter[tuple[str, str]]:
+    sent: Counter[tuple[str, str]] = Counter()
+    for status in statuses:
+        for name, count in status.counters.items():
+            kind = name.removesuffix("_messages_sent")
+            if kind != name:
+                sent["messages", kind] += count
+                sent["bytes", kind] += status.counters.get(f"{kind}_bytes_sent", 0)
+    return sent
+
+
+def _frame_bytes(statuses: Sequence[Status]) -> int:
+    return sum(status.counters["frame_bytes_sent"] for status in statuses)
+
+
+def _bytes_in(sent: Counter[tuple[str, str]]) -> int:
+    return sum(count for (unit, _), count in sent.items() if unit == "bytes")

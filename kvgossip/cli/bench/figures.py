@@ -1,0 +1,106 @@
+"""The result of a partition benchmark as plain data: the JSON output, and the source of all other formats."""
+
+import os
+import platform
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from statistics import median
+
+import kvgossip
+from kvgossip.cli.bench.experiment import Outcome, Plan
+from kvgossip.cli.bench.link import NOT_MODELED, LinkShape
+from kvgossip.cli.bench.load import percentile
+
+Figures = dict[str, float]
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    plan: Plan
+    shape: LinkShape | None
+    is_local: bool
+    outcomes: Sequence[Outcome]
+    runs: Sequence[Figures]
+    """The figures of each outcome."""
+
+    @property
+    def node_count(self) -> int:
+        return len(self.outcomes[0].names)
+
+    @property
+    def typical(self) -> Outcome:
+        """The run with the median time to converge."""
+        return sorted(self.outcomes, key=lambda outcome: outcome.converged_s)[(len(self.outcomes) - 1) // 2]
+
+    def values(self, name: str) -> list[float]:
+        return [run[name] for run in self.runs if name in run]
+
+    def medians(self) -> Figures:
+        names = dict.fromkeys(name for run in self.runs for name in run)
+        return {name: round(median(self.values(name)), 4) for name in names}
+
+    def document(self) -> dict[str, object]:
+        shape = self.shape
+        link = shape and {
+            "rtt_ms": round(shape.rtt_s * 1_000),
+            "bytes_per_s": shape.bytes_per_s,
+            "not_modeled": NOT_MODELED,
+        }
+        return {
+            "benchmark": "partition",
+            "environment": {
+                "date": datetime.now(UTC).isoformat(timespec="seconds"),
+                "kvgossip": kvgossip.__version__,
+                "python": platform.python_version(),
+                "system": f"{platform.system()} {platform.release()}",
+                "cores": os.cpu_count(),
+            },
+            "parameters": {
+                "cluster": "local" if self.is_local else "url",
+                "nodes": self.node_count,
+                "keys": self.plan.key_count,
+                "differences": self.plan.difference_count,
+                "link": link,
+            },
+            "is_correct": not any(self.values("wrong_keys")),
+            "median": self.medians(),
+            "runs": [
+                {
+                    **figures,
+                    "errors": dict(outcome.errors),
+                    "missing": [[round(at_s, 3), round(share, 4)] for at_s, share in outcome.missing],
+                }
+                for figures, outcome in zip(self.runs, self.outcomes, strict=True)
+            ],
+        }
+
+
+def figures_of(outcome: Outcome) -> Figures:
+    """The figures of one run. Those that it could not measure are left out."""
+    differing_bytes = sum(outcome.workload.missing_bytes(side) for side in (0, 1))
+    lacked_bytes = outcome.lacked_bytes
+    figures: Figures = {
+        "partition_s": outcome.healed_at_s - outcome.cut_at_s,
+        "converged_s": outcome.converged_s,
+        "members_alive_s": outcome.members_alive_s,
+        "differing_keys": outcome.workload.differing_count,
+        "differing_bytes": differing_bytes,
+        "lacked_bytes": lacked_bytes,
+        "sent_bytes": outcome.frame_bytes,
+        "sent_ratio": outcome.frame_bytes / lacked_bytes,
+        "uncompressed_bytes": outcome.message_bytes,
+    }
+    if outcome.link_bytes is not None:
+        figures |= {"link_bytes": outcome.link_bytes, "link_ratio": outcome.link_bytes / differing_bytes}
+    for name, requests in (("read", outcome.reads), ("write", outcome.writes)):
+        figures[f"{name}s"] = len(requests.latencies_ms) + requests.errors.total()
+        if requests.latencies_ms:
+            figures[f"{name}_p50_ms"] = percentile(requests.latencies_ms, 0.50)
+            figures[f"{name}_p99_ms"] = percentile(requests.latencies_ms, 0.99)
+    figures |= {
+        "client_errors": outcome.errors.total(),
+        "verified_keys": outcome.verification.key_count,
+        "wrong_keys": outcome.verification.wrong_count,
+    }
+    return {name: round(value, 4) for name, value in figures.items()}

@@ -1,0 +1,159 @@
+"""The requests that a benchmark sends to one node. They never fail over to another node."""
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote
+
+from kvgossip.cli.bench.workload import Digests, Name, Operation, digests_of
+from kvgossip.cli.client.operations import encode, refusal_in
+from kvgossip.cli.client.reply import Reply, command_error
+from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.client.asking.async_asker import AsyncAsker
+from kvgossip.client.asking.request import Request
+from kvgossip.client.asking.turn import Turn
+from kvgossip.client.errors import RequestError
+from kvgossip.client.nodes.access import Access
+from kvgossip.client.nodes.node_url import NodeUrl
+from kvgossip.model.clock import NodeClock
+from kvgossip.model.dot import Dot, parse_dot
+from kvgossip.model.ids import ReplicaId
+from kvgossip.model.stamp import LOGIC_BITS, Stamp
+
+BATCH_LINES = 500
+DELETE_TIMEOUT_S = 3_600.0
+"""A delete by prefix responds only when it is done, and there may be millions of keys."""
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """The part of ``/v1/status`` that a benchmark uses."""
+
+    name: str
+    replica: str
+    peer: str
+    root: str
+    clock: NodeClock
+    counters: Mapping[str, int]
+
+
+class NodeClient:
+    """One node. Every request raises ``CommandError`` if it fails."""
+
+    def __init__(self, url: NodeUrl, access: Access, timeout_s: float) -> None:
+        self.url = url.shown
+        self._asker = AsyncAsker(Turn([url]), timeout_s=timeout_s, access=access)
+        self._patient_asker = AsyncAsker(Turn([url]), timeout_s=DELETE_TIMEOUT_S, access=access)
+
+    async def status(self) -> Status:
+        status = await self.json("GET", "/v1/status")
+        ranges = {
+            ReplicaId(int(replica, 16)): tuple(map(tuple, runs)) for replica, runs in status["clock"].items()
+        }
+        name, replica, peer, root = (status[field] for field in ("node", "replica", "peer", "root"))
+        return Status(name, replica, peer, root, NodeClock(ranges), status["counters"])
+
+    async def members(self) -> list[dict[str, Any]]:
+        """The members that have neither left nor been replaced, as this node sees them."""
+        members = (await self.json("GET", "/v1/cluster/members"))["members"]
+        return [member for member in members if member["state"] != "left" and not member.get("replaced_by")]
+
+    async def read(self, name: Name) -> None:
+        await self._expect(Request("GET", _target(name)), (200, 404))
+
+    async def write(self, operation: Operation) -> tuple[Dot, Stamp]:
+        method = "DELETE" if operation.body is None else "PUT"
+        reply = await self._expect(Request(method, _target(operation.name), operation.body), (201, 204))
+        if "Kv-Dot" not in reply.headers:
+            raise CommandError(f"{self.url} did not report a dot for its write of {operation.name.key}")
+        ms, _, logic = reply.headers["Kv-Stamp"].partition(".")
+        return parse_dot(reply.headers["Kv-Dot"]), Stamp(int(ms) << LOGIC_BITS | int(logic))
+
+    async def put_all(self, values: Sequence[tuple[Name, bytes]]) -> None:
+        lines = [
+            {"op": "put", "key": name.key, "value_base64": b64encode(body).decode()} for name, body in values
+        ]
+        await self._batch(lines, (201, 204))
+
+    async def read_all(self, names: Sequence[Name]) -> list[Digests]:
+        lines = [{"op": "get", "kind": kind.name.lower(), "key": key} for kind, key in names]
+        return [digests_of(_values(result)) for result in await self._batch(lines, (200, 300, 404))]
+
+    async def check_may_write(self, unused_prefix: str) -> None:
+        """Fail unless the account may write under a prefix that has no keys. This changes nothing."""
+        await self.json("DELETE", f"/v1/kv?prefix={quote(unused_prefix)}")
+
+    async def delete_prefix(self, prefix: str) -> int:
+        """Delete the keys that this node holds under ``prefix``, and return how many it found."""
+        found = 0
+        for kind in ("kv", "mv"):
+            target = f"/v1/{kind}?prefix={quote(prefix)}"
+            count = (await self.json("GET", f"{target}&count"))["count"]
+            if count:
+                await self._expect(Request("DELETE", target), (200,), self._patient_asker)
+            found += count
+        return found
+
+    async def json(self, method: str, target: str, document: object = None) -> dict[str, Any]:
+        body = None if document is None else json.dumps(document).encode()
+        reply = await self._expect(Request(method, target, body), (200,))
+        try:
+            return reply.json()
+        except (ValueError, RequestError):
+            raise CommandError(f"{self.url} is not a kvgossip node: {target} is not JSON") from None
+
+    def close(self) -> None:
+        self._asker.close()
+        self._patient_asker.close()
+
+    async def _batch(
+        self, lines: Sequence[Mapping[str, object]], statuses: tuple[int, ...]
+    ) -> list[dict[str, Any]]:
+        if not lines:
+            return []
+        headers = {"Content-Type": "application/x-ndjson"}
+        reply = await self._expect(Request("POST", "/v1/batch", None, headers, map(encode, lines)), (200,))
+        results = [json.loads(line) for line in reply.body.splitlines()]
+        for result in results:
+            if result["status"] not in statuses:
+                raise self._named(refusal_in(result))
+        if len(results) != len(lines):
+            raise CommandError(f"{self.url} returned {len(results)} results for a batch of {len(lines)}")
+        return results
+
+    async def _expect(
+        self, request: Request, statuses: tuple[int, ...], asker: AsyncAsker | None = None
+    ) -> Reply:
+        try:
+            reply = Reply(*await (asker or self._asker).ask(request))
+        except RequestError as error:
+            raise command_error(error) from None
+        if reply.status not in statuses:
+            raise self._named(reply.refusal())
+        return reply
+
+    def _named(self, error: CommandError) -> CommandError:
+        return CommandError(f"{self.url}: {error}", error.code, status=error.status)
+
+
+def clients_of(nodes: Nodes) -> list[NodeClient]:
+    """A client for each URL, in the order given. Raises ``SettingError`` for an invalid URL."""
+    return [NodeClient(url, nodes.access, nodes.timeout_s) for url in nodes.turn.order()]
+
+
+def close_all(clients: Iterable[NodeClient]) -> None:
+    for client in clients:
+        client.close()
+
+
+def _target(name: Name) -> str:
+    return f"/v1/{name.kind.name.lower()}/{quote(name.key)}"
+
+
+def _values(result: Mapping[str, Any]) -> list[bytes]:
+    if "siblings" in result:
+        return [b64decode(sibling["value"]) for sibling in result["siblings"]]
+    return [b64decode(result["value_base64"])] if result["status"] == 200 else []

@@ -1,0 +1,89 @@
+"""Runs ``kvgossip bench partition`` and prints its result."""
+
+import sys
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+from kvgossip.cli.bench.experiment import Cluster, Outcome, Plan, run_experiment
+from kvgossip.cli.bench.figures import Result, figures_of
+from kvgossip.cli.bench.link import TCP_TABLE, LinkShape
+from kvgossip.cli.bench.local_nodes import local_nodes
+from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
+from kvgossip.cli.bench.plot import check_can_plot, save_plot
+from kvgossip.cli.bench.progress import Progress, shown_progress
+from kvgossip.cli.bench.report import report_lines
+from kvgossip.cli.bench.running_nodes import check_whole_cluster, running_nodes
+from kvgossip.cli.bench.tasks import run_interruptibly
+from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.output import note, print_json, print_rows, terminal_width
+
+
+@dataclass(frozen=True, slots=True)
+class Local:
+    """Nodes to start on this host."""
+
+    node_count: int
+    shape: LinkShape | None
+    timeout_s: float
+
+
+def run_partition(
+    target: Local | Nodes, plan: Plan, *, run_count: int, output: str, plot: Path | None
+) -> ExitCode:
+    """Raises ``CommandError``, or ``KeyboardInterrupt`` after it has cleaned up."""
+    shape = target.shape if isinstance(target, Local) else None
+    if shape is not None and not TCP_TABLE.exists():
+        reason = f"--rtt and --bandwidth work only on Linux, because they need {TCP_TABLE}"
+        raise CommandError(reason, ExitCode.USAGE)
+    if plot is not None:
+        check_can_plot(plot)
+    with shown_progress() as progress:
+        outcomes = run_interruptibly(_measure(target, plan, run_count, progress))
+    result = Result(plan, shape, isinstance(target, Local), outcomes, list(map(figures_of, outcomes)))
+    _print_result(result, output)
+    if plot is not None:
+        save_plot(result, plot)
+        note(f"saved the plot as {plot}")
+    for example in outcomes[-1].verification.examples:
+        note(example)
+    return ExitCode.FAILURE if outcomes[-1].verification.wrong_count else ExitCode.OK
+
+
+async def _measure(target: Local | Nodes, plan: Plan, run_count: int, progress: Progress) -> list[Outcome]:
+    """Each run gets new local nodes or a new prefix. A run that finds a wrong key is the last."""
+    nodes = [] if isinstance(target, Local) else clients_of(target)
+    outcomes = []
+    try:
+        for number in range(1, run_count + 1):
+            progress.label = f"Run {number}/{run_count}: " if run_count > 1 else ""
+            async with await _prepare(target, nodes, progress) as cluster:
+                outcomes.append(await run_experiment(cluster, plan, Random(number), progress))
+            if outcomes[-1].verification.wrong_count:
+                break
+    finally:
+        close_all(nodes)
+    return outcomes
+
+
+async def _prepare(
+    target: Local | Nodes, nodes: list[NodeClient], progress: Progress
+) -> AbstractAsyncContextManager[Cluster]:
+    if isinstance(target, Local):
+        return local_nodes(target.node_count, target.shape, target.timeout_s, progress)
+    await check_whole_cluster(nodes)
+    return running_nodes(nodes, range(len(nodes) // 2), progress)
+
+
+def _print_result(result: Result, output: str) -> None:
+    if output == "json":
+        print_json(result.document())
+    elif output == "plain":
+        print_rows(output, (), [(name, str(value)) for name, value in result.medians().items()])
+    else:
+        if sys.stdout.isatty():
+            print()
+        is_ascii = not sys.stdout.encoding.lower().startswith("utf")
+        print("\n".join(report_lines(result, terminal_width(), is_ascii=is_ascii)))

@@ -1,0 +1,66 @@
+"""The result of a partition benchmark as an image. It needs matplotlib, from the extra ``plots``."""
+
+from importlib.util import find_spec
+from os import W_OK, access
+from pathlib import Path
+from textwrap import fill
+
+from kvgossip.cli.bench.figures import Result
+from kvgossip.cli.bench.report import describe_setup
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+
+SUFFIXES = (".png", ".svg", ".pdf")
+
+
+def check_can_plot(path: Path) -> None:
+    """Raise ``CommandError`` now for what would fail after the benchmark has run."""
+    if path.suffix.lower() not in SUFFIXES:
+        reason = f"the file name must end in one of {', '.join(SUFFIXES)}"
+    elif not path.parent.is_dir():
+        reason = f"the directory {path.parent} does not exist"
+    elif path.is_dir() or not access(path if path.exists() else path.parent, W_OK):
+        reason = "this file cannot be written; choose another path"
+    elif find_spec("matplotlib") is None:
+        reason = "plots need matplotlib; run pip install 'kvgossip[plots]'"
+    else:
+        return
+    raise CommandError(f"--plot {path}: {reason}", ExitCode.USAGE)
+
+
+def save_plot(result: Result, path: Path) -> None:
+    """Plot the missing data of every run, and the traffic of the median run. Raises ``CommandError``."""
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(9.0, 3.8), dpi=120, layout="constrained")
+    figure.suptitle(fill(describe_setup(result), 115), fontsize="medium")
+    missing, traffic = figure.subplots(1, 2)
+    typical = result.typical
+    for outcome in result.outcomes:
+        times, shares = zip(*outcome.missing, strict=True)
+        alpha = 1.0 if outcome is typical else 0.3
+        missing.step(times, [100 * share for share in shares], where="post", color="tab:blue", alpha=alpha)
+    converged_s = result.medians()["converged_s"]
+    label = f"converged in {converged_s:.2f} s" + (" (median)" if len(result.runs) > 1 else "")
+    missing.axvline(converged_s, color="tab:green", linestyle="--", label=label)
+    missing.set(ylabel="differences still missing (%)", xlim=(0, None))
+
+    curves = {"message_bytes": "all nodes, uncompressed"}
+    if result.shape is not None:
+        curves["link_bytes"] = "the link, on the wire"
+    start = typical.traffic[0]
+    times = tuple(sample.at_s - typical.healed_at_s for sample in typical.traffic)
+    for name, label in curves.items():
+        sent_kb = [(getattr(sample, name) - getattr(start, name)) / 1_000 for sample in typical.traffic]
+        traffic.plot(times, sent_kb, label=label)
+    cut_s = typical.cut_at_s - typical.healed_at_s
+    traffic.axvspan(cut_s, 0.0, color="tab:orange", alpha=0.12, linewidth=0, label="partition")
+    traffic.set(ylabel="total sent (kB)")
+
+    for axes in (missing, traffic):
+        axes.set(xlabel="seconds since the heal", ylim=(0, None))
+        axes.grid(alpha=0.3)
+        axes.legend(fontsize="small")
+    try:
+        figure.savefig(path)
+    except OSError as error:
+        raise CommandError(f"--plot {path}: {error.strerror}") from None

@@ -1,0 +1,124 @@
+"""A cluster that belongs to the user, borrowed for one run of a benchmark.
+
+Requests, and therefore credentials, go only to the URLs that the user gave. The run writes under a random
+prefix of its own. However it ends, the partition is healed first, and then that prefix is deleted.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from secrets import token_hex
+from shlex import quote
+
+from kvgossip.cli.bench.experiment import POLL_S, Cluster
+from kvgossip.cli.bench.faults import LEASE_S, InjectedPartition
+from kvgossip.cli.bench.node_client import NodeClient
+from kvgossip.cli.bench.progress import Progress
+from kvgossip.cli.bench.tasks import finish, gather_all
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+
+PREFIX = "kvgossip-bench/"
+SPREAD_S = 3.0
+"""How long the deletes of one node get to replicate, so that the next node need not repeat them."""
+DELETE_PASSES_MAX = 5
+
+
+async def check_whole_cluster(nodes: Sequence[NodeClient]) -> None:
+    """Raise ``CommandError`` unless the URLs lead to every member of one cluster, each exactly once."""
+    listed: dict[str, NodeClient] = {}
+    for node, status in zip(nodes, await gather_all(node.status() for node in nodes), strict=True):
+        other = listed.setdefault(status.replica, node)
+        if other is not node:
+            reason = f"{other.url} and {node.url} both lead to {status.name}; pass one URL for each node"
+            raise CommandError(reason, ExitCode.USAGE)
+    members = await nodes[0].members()
+    for replica, node in listed.items():
+        if replica not in {member["replica"] for member in members}:
+            reason = f"{node.url} is not a member of the cluster of {nodes[0].url}"
+            raise CommandError(reason, ExitCode.USAGE)
+    if down := [member["name"] for member in members if member["state"] == "down"]:
+        reason = f"the benchmark needs a healthy cluster, but these members are down: {', '.join(down)}"
+        raise CommandError(reason, ExitCode.UNHEALTHY)
+    if unlisted := [member for member in members if member["replica"] not in listed]:
+        names = ", ".join(f"{one['name']} ({one['api']})" if one["api"] else one["name"] for one in unlisted)
+        reason = f"--url must list every node of the cluster, separated by commas; add {names}"
+        raise CommandError(reason, ExitCode.USAGE)
+    if len(nodes) < 2:
+        reason = "a partition needs at least two nodes; add a node, or omit --url to use local nodes"
+        raise CommandError(reason, ExitCode.USAGE)
+
+
+@asynccontextmanager
+async def running_nodes(
+    nodes: Sequence[NodeClient], side: Sequence[int], progress: Progress, parent_prefix: str = PREFIX
+) -> AsyncIterator[Cluster]:
+    """Check that the nodes can be partitioned, and clean up at the end. Raises ``CommandError``."""
+    partition, prefix = InjectedPartition(nodes), f"{parent_prefix}{token_hex(4)}/"
+    await partition.check_possible()
+    await nodes[0].check_may_write(prefix)
+    progress.begin(f"Using {len(nodes)} nodes and the prefix {prefix}")
+    problems: list[str] = []
+    try:
+        yield Cluster(nodes, side, partition, prefix)
+    finally:
+        await finish(_clean_up(nodes, partition, prefix, progress, problems))
+    if problems:
+        raise CommandError("the cleanup is incomplete")
+
+
+async def _clean_up(
+    nodes: Sequence[NodeClient],
+    partition: InjectedPartition,
+    prefix: str,
+    progress: Progress,
+    problems: list[str],
+) -> None:
+    """Add what fails to ``problems``, and warn of it. Raising would hide the error that ended the run."""
+    progress.begin(f"Cleaning up {prefix}")
+    expiry = f"any remaining fault rules of this run expire within {LEASE_S:.0f} s"
+    remedy = f"delete the remaining keys with `kvgossip delete --prefix {quote(prefix)}`, and again with --mv"
+    try:
+        try:
+            await partition.release()
+        except CommandError as error:
+            problems.append(f"{error}; {expiry}")
+        try:
+            await _delete_everywhere(nodes, prefix)
+        except CommandError as error:
+            problems.append(f"{error}; {remedy}")
+    except asyncio.CancelledError:
+        problems.append(f"the cleanup was interrupted; {expiry}; {remedy}")
+        raise
+    finally:
+        for problem in problems:
+            progress.warn(problem)
+
+
+async def _delete_everywhere(nodes: Sequence[NodeClient], prefix: str) -> None:
+    """A node deletes only the keys that it holds, and some may not have been replicated yet."""
+    reachable, failure = list(nodes), None
+    for _ in range(DELETE_PASSES_MAX):
+        found = 0
+        for node in list(reachable):
+            try:
+                count = await node.delete_prefix(prefix)
+            except CommandError as error:
+                reachable.remove(node)
+                failure = error
+                continue
+            found += count
+            if count:
+                await _let_spread(reachable)
+        if not found:
+            break
+    else:
+        failure = CommandError("keys keep appearing under the prefix")
+    if failure is not None:
+        raise failure
+
+
+async def _let_spread(nodes: Sequence[NodeClient]) -> None:
+    with suppress(CommandError, TimeoutError):
+        async with asyncio.timeout(SPREAD_S):
+            while len({status.root for status in await gather_all(node.status() for node in nodes)}) > 1:
+                await asyncio.sleep(POLL_S)

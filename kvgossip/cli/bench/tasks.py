@@ -1,0 +1,73 @@
+"""Concurrency for a benchmark that can be interrupted at any point and still cleans up."""
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterable
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+from kvgossip.runtime.loop import run
+
+T = TypeVar("T")
+
+
+def run_interruptibly(main: Coroutine[None, None, T]) -> T:
+    """Run ``main``, and cancel it on SIGINT, SIGTERM or SIGHUP. Raises ``KeyboardInterrupt`` in that case.
+
+    Only SIGINT cancels it a second time, which abandons the cleanup. Supervisors such as ``timeout`` send
+    SIGTERM twice without meaning that.
+    """
+
+    async def supervised() -> T:
+        task = asyncio.current_task()
+        assert task is not None
+        is_interrupted = False
+
+        def interrupt(number: int) -> None:
+            nonlocal is_interrupted
+            if number == signal.SIGINT or not is_interrupted:
+                task.cancel()
+            is_interrupted = True
+
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+                asyncio.get_running_loop().add_signal_handler(number, interrupt, number)
+        return await main
+
+    try:
+        return run(supervised())
+    except asyncio.CancelledError:
+        raise KeyboardInterrupt from None
+
+
+async def finish(work: Awaitable[None]) -> None:
+    """Complete ``work`` even if the current task is cancelled. A second cancellation abandons it."""
+    task, current = asyncio.ensure_future(work), asyncio.current_task()
+    assert current is not None
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        if current.cancelling() > 1:
+            task.cancel()
+        await task
+        raise
+
+
+async def gather_all(works: Iterable[Awaitable[T]]) -> list[T]:
+    """Like ``asyncio.gather``, but an error is raised only when none of the works is running any more."""
+    results = []
+    for outcome in await asyncio.gather(*works, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        results.append(outcome)
+    return results
+
+
+@asynccontextmanager
+async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
+    """A ``TaskGroup`` that raises its first error instead of an exception group."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield group
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None

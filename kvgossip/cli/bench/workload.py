@@ -1,0 +1,155 @@
+"""The keys of a partition benchmark, the writes on both sides, and what every node must hold afterwards.
+
+Most of the keys that come to differ are put or deleted on one side. The others are written on both: put and
+put, put and delete, and ``mv`` keys that end up with siblings. The expected result is the join of all
+acknowledged writes. It is computed here from the timestamps and dots in the responses, so it does not depend
+on what any node reports later.
+"""
+
+import json
+from array import array
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import reduce
+from random import Random
+from typing import NamedTuple
+from uuid import UUID
+
+from xxhash import xxh3_64_intdigest
+
+from kvgossip.model.cover import Cover
+from kvgossip.model.dot import Dot
+from kvgossip.model.encoding import encode_entry
+from kvgossip.model.entry import Entry, live_values, merge_entries
+from kvgossip.model.ids import Kind, make_key
+from kvgossip.model.kv import KvEntry
+from kvgossip.model.mv import MvEntry, Sibling
+from kvgossip.model.stamp import Stamp
+from kvgossip.model.value import Value
+
+SHARES = (("put", 0.6), ("delete", 0.1), ("put put", 0.1), ("put delete", 0.1), ("mv mv", 0.1))
+"""What happens to which share of the differing keys. Two words stand for one write on each side."""
+_WORDS = ("alpha", "basic", "berlin", "dark", "enterprise", "light", "mobile", "premium", "tokyo", "trial")
+
+Digests = frozenset[int]
+"""The hashes of a key's values: none for a deleted key, several for siblings."""
+
+
+class Name(NamedTuple):
+    kind: Kind
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """One write on side 0 or 1. ``body`` is None for a delete."""
+
+    side: int
+    name: Name
+    body: bytes | None
+
+
+def json_record(rng: Random) -> bytes:
+    """A JSON document of about 250 bytes that compresses about as well as a typical user record."""
+    record = {
+        "id": str(UUID(int=rng.getrandbits(128))),
+        "user": f"user{rng.randrange(100_000)}@example.org",
+        "plan": rng.choice(_WORDS),
+        "tags": rng.sample(_WORDS, 3),
+        "visits": rng.randrange(1_000),
+        "updated_at": f"2026-12-{rng.randrange(1, 29):02}T{rng.randrange(24):02}:{rng.randrange(60):02}:00Z",
+        "settings": {"theme": rng.choice(_WORDS), "newsletter": rng.random() < 0.5, "language": "en"},
+    }
+    return json.dumps(record).encode()
+
+
+def digests_of(bodies: list[bytes]) -> Digests:
+    return frozenset(map(xxh3_64_intdigest, bodies))
+
+
+class Workload:
+    """Generates the writes of one run, and records their outcomes."""
+
+    def __init__(
+        self, prefix: str, key_count: int, rng: Random, make_value: Callable[[Random], bytes]
+    ) -> None:
+        self._prefix = prefix
+        self._key_count = key_count
+        self._rng = rng
+        self._make_value = make_value
+        self._initial = array("Q")
+        self._written: dict[Name, dict[int, Entry]] = {}
+        self.uncertain: set[Name] = set()
+        """Keys with a failed write, which may or may not have been applied."""
+
+    def name_at(self, index: int) -> Name:
+        return Name(Kind.KV, f"{self._prefix}{index:09d}")
+
+    def initial_values(self) -> Iterator[tuple[Name, bytes]]:
+        """The data to load before the partition. Only a hash of each value is kept."""
+        for index in range(self._key_count):
+            body = self._make_value(self._rng)
+            self._initial.append(xxh3_64_intdigest(body))
+            yield self.name_at(index), body
+
+    def draw_operations(self, difference_count: int) -> list[Operation]:
+        """Writes that make this many keys differ between the sides, in the order in which to send them."""
+        changed = self._rng.sample(range(self._key_count), difference_count)
+        operations = []
+        start, summed = 0, 0.0
+        for words, share in SHARES:
+            summed += share
+            end = round(len(changed) * summed)
+            for at in range(start, end):
+                key = self.name_at(changed[at]).key
+                for side, word in enumerate(words.split(), start=at):
+                    body = None if word == "delete" else self._make_value(self._rng)
+                    name = Name(Kind.MV if word == "mv" else Kind.KV, key)
+                    operations.append(Operation(side % 2, name, body))
+            start = end
+        self._rng.shuffle(operations)
+        return operations
+
+    def record(self, operation: Operation, dot: Dot, stamp: Stamp) -> None:
+        """Record an acknowledged write. Each side writes a key at most once."""
+        value = None if operation.body is None else Value(operation.body)
+        entry: Entry = (
+            KvEntry(dot, stamp, value)
+            if operation.name.kind is Kind.KV
+            else MvEntry(Cover.up_to([dot]), (Sibling(dot, stamp, value),))
+        )
+        self._written.setdefault(operation.name, {})[operation.side] = entry
+
+    @property
+    def differing_count(self) -> int:
+        return len(self._written)
+
+    def missing_on(self, side: int) -> dict[Name, Entry]:
+        """What a side lacks when the partition heals: the other side's entries that survive the merge."""
+        return {
+            name: by_side[1 - side]
+            for name, by_side in self._written.items()
+            if 1 - side in by_side and set(by_side[1 - side].dots()) & set(self._joined(name).dots())
+        }
+
+    def missing_bytes(self, side: int) -> int:
+        """The size of ``missing_on``, as keys and encoded entries."""
+        return sum(
+            len(make_key(name.kind, name.key.encode())) + len(encode_entry(entry))
+            for name, entry in self.missing_on(side).items()
+        )
+
+    def all_names(self) -> Iterator[Name]:
+        yield from map(self.name_at, range(self._key_count))
+        yield from sorted(name for name in {*self._written, *self.uncertain} if name.kind is Kind.MV)
+
+    def expected(self, name: Name) -> Digests | None:
+        """What a key must hold after the heal, or None if a failed write leaves that open."""
+        if name in self.uncertain:
+            return None
+        if name in self._written:
+            return digests_of([value.body for value in live_values(self._joined(name), 0)])
+        return frozenset({self._initial[int(name.key.removeprefix(self._prefix))]})
+
+    def _joined(self, name: Name) -> Entry:
+        return reduce(merge_entries, self._written[name].values())

@@ -1,0 +1,57 @@
+"""A cluster in threads of the test process, which stands in for the user's own."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import uvloop
+
+from tests.api.served import Served, memory_node, serving
+
+TIMEOUT_S = 60.0
+SMALL = ("--keys", "120", "--differences", "40", "--duration", "100ms")
+
+
+@dataclass(frozen=True)
+class Running:
+    nodes: list[Served]
+
+    @property
+    def urls(self) -> list[str]:
+        return [f"http://127.0.0.1:{node.port}" for node in self.nodes]
+
+    def words(self, *flags: str) -> list[str]:
+        return ["bench", "partition", "--url", ",".join(self.urls), *SMALL, *flags]
+
+    def dropped(self) -> list[object]:
+        return [node.get("/v1/faults").json()["drop_to"] for node in self.nodes]
+
+    def count_keys(self, prefix: str = "kvgossip-bench/") -> int:
+        targets = [f"/v1/{kind}?prefix={prefix}&count" for kind in ("kv", "mv")]
+        return sum(node.get(target).json()["count"] for node in self.nodes for target in targets)
+
+
+@contextmanager
+def running(count: int, **settings: Any) -> Iterator[Running]:
+    with ExitStack() as stack:
+        first = stack.enter_context(serving(memory_node("n1", **settings), uvloop.new_event_loop))
+        seeds = (str(first.node.peer_bound),)
+        others = [
+            stack.enter_context(
+                serving(memory_node(f"n{number}", seeds=seeds, **settings), uvloop.new_event_loop)
+            )
+            for number in range(2, count + 1)
+        ]
+        nodes = [first, *others]
+        wait_until(lambda: all(len(one.node.replica.members(one.node.now())) == count for one in nodes))
+        wait_until(lambda: all(one.node.is_ready for one in nodes))
+        yield Running(nodes)
+
+
+def wait_until(is_true: Callable[[], bool]) -> None:
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not is_true():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.02)

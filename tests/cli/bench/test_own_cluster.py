@@ -1,0 +1,214 @@
+"""``kvgossip bench partition --url``: it measures, verifies and cleans up, and disturbs nothing else."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from threading import Event, Thread
+from typing import Any
+
+import pytest
+import trustme
+
+from kvgossip.cli.bench import experiment, faults
+from kvgossip.cli.bench.node_client import NodeClient
+from kvgossip.cli.bench.workload import Operation
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.model.ids import Kind
+from tests.cli.bench.nodes import SMALL, TIMEOUT_S, Running, running, wait_until
+from tests.cli.processes import ROOT, command, end
+
+Captured = pytest.CaptureFixture[str]
+FOREIGN = json.dumps({"drop_to": ["127.0.0.1:1"]}).encode()
+HEALED = [[], [], []]
+
+
+def test_it_reports_every_run_and_leaves_only_the_keys_of_others(cluster: Running, capsys: Captured) -> None:
+    cluster.nodes[0].put("/v1/kv/kvgossip-bench/not-yours", b"kept")
+    assert main(cluster.words("--runs", "2", "-o", "json")) == ExitCode.OK
+    out, err = capsys.readouterr()
+    result = json.loads(out)
+    assert (result["is_correct"], len(result["runs"]), result["parameters"]["nodes"]) == (True, 2, 3)
+    for run in result["runs"]:
+        assert (run["differing_keys"], run["verified_keys"], run["writes"]) == (40, 124, 52)
+        assert run["uncompressed_bytes"] > run["lacked_bytes"] > run["differing_bytes"] > 40 * 200
+        assert (run["missing"][0], run["missing"][-1][1]) == ([0, 1], 0)
+        assert "link_bytes" not in run
+    assert "Run 2/2: Healing the partition\n" in err
+    assert any(node.get("/v1/faults").json()["frames_dropped_to"] for node in cluster.nodes)
+    assert cluster.dropped() == HEALED
+    wait_until(lambda: cluster.count_keys() == 3)
+    assert cluster.nodes[2].get("/v1/kv/kvgossip-bench/not-yours").body == b"kept"
+    cluster.nodes[0].call("DELETE", "/v1/kv/kvgossip-bench/not-yours")
+    wait_until(lambda: not cluster.count_keys())
+
+
+def test_the_table_and_the_plot_work_while_other_clients_write(
+    cluster: Running, capsys: Captured, tmp_path: Path
+) -> None:
+    with other_client(cluster):
+        assert main(cluster.words("--plot", str(tmp_path / "heal.svg"))) == ExitCode.OK
+    out = capsys.readouterr().out
+    assert max(map(len, out.splitlines())) <= 80
+    for text in ("Time to converge", "100% ", "OK: every key is correct on all 3 nodes"):
+        assert text in out
+    assert "seconds since the heal" in (tmp_path / "heal.svg").read_text()
+
+
+@contextmanager
+def other_client(cluster: Running) -> Iterator[None]:
+    stopped = Event()
+
+    def write() -> None:
+        for number in count():
+            cluster.nodes[number % 3].put("/v1/kv/app/busy", b"%d" % number)
+            if stopped.wait(0.005):
+                return
+
+    thread = Thread(target=write)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()
+
+
+def test_the_verification_finds_changed_lost_and_resurrected_keys(
+    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    verify = experiment.verify
+
+    async def damage_then_verify(nodes: list[NodeClient], workload: Any, on_progress: Any) -> Any:
+        names = list(workload.all_names())
+        written = {**workload.missing_on(0), **workload.missing_on(1)}
+        untouched = [name for name in names if name not in written]
+        deleted = next(name for name in names if not workload.expected(name))
+        siblings = next(name for name in names if name.kind is Kind.MV)
+        for name, body in ((untouched[0], b"x"), (untouched[1], None), (deleted, b"x"), (siblings, b"x")):
+            await nodes[-1].write(Operation(1, name, body))
+        return await verify(nodes, workload, on_progress)
+
+    monkeypatch.setattr(experiment, "verify", damage_then_verify)
+    assert main(cluster.words("--runs", "3")) == ExitCode.FAILURE
+    out, err = capsys.readouterr()
+    assert out.endswith("FAILED: 4 keys are wrong on at least one node.\n")
+    for problem in ("has the wrong value", "is missing", "was deleted, but", "has the wrong siblings"):
+        assert problem in err
+    wait_until(lambda: not cluster.count_keys())
+
+
+def test_a_write_whose_response_was_lost_is_a_client_error_and_no_wrong_key(
+    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write, numbers = NodeClient.write, count()
+
+    async def lose_some(node: NodeClient, operation: Operation) -> Any:
+        acknowledged = await write(node, operation)
+        if next(numbers) < 5:
+            raise CommandError("the response was lost")
+        return acknowledged
+
+    monkeypatch.setattr(NodeClient, "write", lose_some)
+    assert main(cluster.words()) == ExitCode.OK
+    assert "5 requests failed: the response was lost" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_run_heals_and_deletes_its_keys(cluster: Running, number: signal.Signals) -> None:
+    with command(*cluster.words()[:-2], "--duration", "1h") as process:
+        wait_until(lambda: all(cluster.dropped()))
+        assert cluster.count_keys()
+        for node in cluster.nodes:
+            assert node.get("/v1/faults").json()["heals_in_s"] <= faults.LEASE_S, "in case of SIGKILL"
+        assert end(process, number) == ExitCode.INTERRUPTED
+    assert cluster.dropped() == HEALED
+    wait_until(lambda: not cluster.count_keys())
+
+
+def test_existing_fault_rules_are_left_alone(cluster: Running, capsys: Captured) -> None:
+    cluster.nodes[1].call("POST", "/v1/faults", FOREIGN)
+    assert main(cluster.words()) == ExitCode.CONFLICT
+    assert f"{cluster.urls[1]} already has fault rules" in capsys.readouterr().err
+    assert cluster.dropped() == [[], ["127.0.0.1:1"], []]
+    cluster.nodes[1].call("DELETE", "/v1/faults")
+
+
+@pytest.mark.parametrize("duration", ["100ms", "1h"], ids=["at the heal", "at a renewal"])
+def test_rules_that_someone_sets_during_the_run_end_it_and_stay(
+    cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch, duration: str
+) -> None:
+    cut = faults.InjectedPartition.cut
+
+    async def cut_and_be_replaced(partition: faults.InjectedPartition, side: list[int]) -> None:
+        await cut(partition, side)
+        cluster.nodes[0].call("POST", "/v1/faults", FOREIGN)
+
+    monkeypatch.setattr(faults.InjectedPartition, "cut", cut_and_be_replaced)
+    monkeypatch.setattr(faults, "RENEW_S", 0.01 if duration == "1h" else 3_600)
+    assert main([*cluster.words()[:-2], "--duration", duration]) == ExitCode.CONFLICT
+    assert "the partition did not hold" in capsys.readouterr().err
+    assert cluster.dropped() == [["127.0.0.1:1"], [], []]
+    wait_until(lambda: not cluster.count_keys())
+    cluster.nodes[0].call("DELETE", "/v1/faults")
+
+
+def test_the_urls_must_name_every_node_once(cluster: Running, capsys: Captured) -> None:
+    first, second, _ = cluster.urls
+    assert main(["bench", "partition", "--url", f"{first},{second}"]) == ExitCode.USAGE
+    assert "--url must list every node of the cluster, separated by commas; add n3" in capsys.readouterr().err
+    assert main(["bench", "partition", "--url", f"{first},{first}"]) == ExitCode.USAGE
+    assert "both lead to n1" in capsys.readouterr().err
+
+
+def test_nodes_must_allow_faults(capsys: Captured) -> None:
+    with running(2) as closed:
+        assert main(closed.words()) == ExitCode.USAGE
+        assert "start every node with --allow-faults" in capsys.readouterr().err
+        assert closed.nodes[0].get("/v1/status").json()["entries"] == 0
+
+
+def test_it_uses_tls_and_needs_only_its_own_prefix_and_the_operate_permission(
+    tmp_path: Path, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority, accounts = trustme.CA(), tmp_path / "accounts"
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(tmp_path / "node.pem"))
+    permissions = {
+        "bench": ("--operate", "--write", "kvgossip-bench/"),
+        "writer": ("--observe", "--write", "kvgossip-bench/"),
+        "operator": ("--operate",),
+    }
+    for name, flags in permissions.items():
+        assert main(["account", "add", name, *flags, "--token", "--accounts", str(accounts)]) == ExitCode.OK
+        (tmp_path / name).write_text(capsys.readouterr().out)
+    with running(2, allow_faults=True, accounts=accounts, tls_cert=tmp_path / "node.pem") as secured:
+        urls = ",".join(secured.urls).replace("http:", "https:")
+        words = ["bench", "partition", "--url", urls, "--ca-file", str(tmp_path / "ca.pem"), *SMALL]
+        for name in ("writer", "operator"):
+            assert main([*words, "--token-file", str(tmp_path / name)]) != ExitCode.OK
+            (line,) = capsys.readouterr().err.splitlines()
+            assert "permission" in line
+        monkeypatch.setenv("KVGOSSIP_TOKEN_FILE", str(tmp_path / "bench"))
+        assert main(words) == ExitCode.OK
+
+
+def test_the_chaos_script_runs_its_rounds_even_beside_a_node_that_it_was_not_given(cluster: Running) -> None:
+    script = [sys.executable, str(ROOT / "docker" / "chaos.py"), "--rounds", "2", "--cut-s", "0.1"]
+    done = subprocess.run(
+        [*script, "--rng-seed", "7", *cluster.urls[:2]],
+        capture_output=True,
+        text=True,
+        timeout=2 * TIMEOUT_S,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+    )
+    assert (done.returncode, done.stderr, done.stdout.count("converged")) == (0, "", 2), done.stdout
+    assert done.stdout.startswith("chaos: --rng-seed 7\nround 1: split n")
+    assert cluster.dropped() == HEALED
+    wait_until(lambda: not cluster.count_keys("chaos/"))
