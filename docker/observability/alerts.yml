@@ -190,6 +190,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not completing anti-entropy rounds"
           description: "Until a round completes, updates that gossip missed are not repaired. Check kvgossip_exchanges_broken_total, kvgossip_exchanges_put_off_total and the node's links."
+      - alert: KvgossipCatchUpStalled
+        expr: kvgossip_catch_up_stalled_seconds > 300
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is behind its peers and has made no progress for {{ $value | humanizeDuration }}"
+          description: "`kvgossip status` shows how much is missing. Check that the node can reach the peers that have the data, and that its disk is not full."
       - alert: KvgossipReplicationLag
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(kvgossip_replication_lag_seconds_bucket[5m]))) > 5
         for: 10m

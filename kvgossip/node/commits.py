@@ -119,6 +119,7 @@ class Commits:
             self._journal.count("entries_by_rumor", job.news_count)
         else:
             self._journal.count("entries_by_exchange", job.news_count)
+        self._machines.lag.note_merged(job, staged.rows, now_ms)
         becomes_hot = True
         try:
             match job.origin:

@@ -52,6 +52,7 @@ class Dispatch:
         now_ms = now.monotonic_ms
         if isinstance(message, m.Hello):
             self._reactions.receive_hello(sender, message, now_ms)
+            self._machines.lag.note_hello(sender, message)
             if self._peers.acquaintances.has_word_of(sender):
                 self._end_silence(sender, now_ms)
             return
@@ -89,6 +90,7 @@ class Dispatch:
             case m.ChunkAsk():
                 self._machines.chunks.answer(sender, message, self._machines.store.get, now_ms)
             case m.Chunk():
+                self._machines.lag.note_chunk(message, now_ms)
                 self._merging.handle_chunk(sender, message, self._clock.corrected(now))
             case m.RootAsk():
                 self._machines.checks.handle_ask(sender, message)
@@ -111,6 +113,7 @@ class Dispatch:
             case m.Hello():
                 raise AssertionError("received before")
             case _:
+                self._machines.lag.note_exchange(message)
                 self._exchanges.receive(sender, message, self._clock.corrected(now))
 
     def _take_push(self, sender: Address, push: m.RumorPush, now: Now) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from random import Random
 
 from kvgossip.errors import CorruptRowError
-from kvgossip.model.ids import Key
+from kvgossip.model.ids import Address, Key
 from kvgossip.node.clocks.agreed_time import AgreedTime
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.contract.effects import Now
@@ -21,6 +21,7 @@ from kvgossip.node.forgetting.resets import Resets
 from kvgossip.node.forgetting.retirement import Retirement
 from kvgossip.node.frontiers import Frontiers
 from kvgossip.node.full_disks import is_full
+from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.last_backup import LastBackup
 from kvgossip.node.member_reactions import MemberReactions
 from kvgossip.node.members.catching_up import CatchingUp, Stage
@@ -145,7 +146,7 @@ class Machines:
             forgetting=forgetting,
             is_healing=spreading.is_healing,
             is_full=lambda address: is_full(peers, address),
-            handle_equal=lambda peer, at_ms: self.catching_up.handle_equal(peer, at_ms),
+            handle_equal=self._handle_equal,
             admission=admission,
             me=profile.peer,
             load=lambda keys: rows.load_many(keys, tuning.inline_bytes_max),
@@ -163,6 +164,16 @@ class Machines:
             schedule=exchanges.schedule,
             greet=peers.greet,
             wait_for_seeds_ms=profile.wait_for_seeds_ms,
+            now_ms=now_ms,
+        )
+        self.lag = LagMeter(
+            table,
+            store,
+            staging,
+            clock=clock,
+            transfers=transfers,
+            read_stage=lambda: catching_up.stage,
+            tuning=tuning,
             now_ms=now_ms,
         )
         self.last_backup = LastBackup(store, staging)
@@ -355,6 +366,11 @@ class Machines:
 
     def _want_any_exchange(self, now_ms: int) -> None:
         self.exchanges.schedule.want_any(now_ms)
+
+    def _handle_equal(self, peer: Address, at_ms: int) -> None:
+        """This node has all that ``peer`` had at ``at_ms``."""
+        self.catching_up.handle_equal(peer, at_ms)
+        self.lag.note_equal(peer, at_ms)
 
     def _ask_doubted(self, now: Now) -> None:
         """Somebody has sent what was forgotten here. An exchange tells who is right."""

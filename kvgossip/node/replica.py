@@ -30,7 +30,7 @@ from kvgossip.node.commits import Commits
 from kvgossip.node.contract.effects import Commit, Done, Effect, Now
 from kvgossip.node.contract.identity import NodeProfile, next_identity
 from kvgossip.node.contract.results import Left, Outcomes, Refusal, Refused, Ticket, Unneeded, Written
-from kvgossip.node.contract.status import Checked, MemberStatus, Status
+from kvgossip.node.contract.status import Checked, Lag, MemberStatus, Status
 from kvgossip.node.copies import Goal
 from kvgossip.node.dispatch import Dispatch
 from kvgossip.node.forgetting.retirement import RetirementStatus
@@ -315,6 +315,10 @@ class Replica:
             self._machines.vitals.handle_vitals(vitals, now)
             self._react(now)
 
+    def sample_lag(self, now: Now) -> None:
+        """Take the sample that ``lag`` needs once a second. It has no effects and moves no deadline."""
+        self._machines.lag.sample(now)
+
     def handle_committed(self, batch: Batch, now: Now) -> None:
         """The batch of the last ``Commit`` is durable."""
         staged = self._commits.finish(batch, now)
@@ -418,6 +422,10 @@ class Replica:
         None if it has not compared its data since it started, 0 if there is no other node.
         """
         return self._machines.staleness_ms(now)
+
+    def lag(self, now: Now) -> Lag | None:
+        """Estimate how far this node is behind its peers; None if it is not known to be behind."""
+        return self._machines.lag.read(now.monotonic_ms)
 
     def count_unconfirmed(self) -> int:
         """How many writes some member may lack, as far as earlier exchanges tell."""

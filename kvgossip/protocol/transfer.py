@@ -174,6 +174,10 @@ class Transfers:
         """True while this version is being fetched."""
         return (key, digest) in self._active
 
+    def missing_bytes(self) -> dict[Name, int]:
+        """Return how many bytes each unfinished entry still lacks."""
+        return {name: t.offer.size - sum(map(len, t.chunks.values())) for name, t in self._active.items()}
+
     def next_deadline_ms(self) -> int | None:
         deadlines = [self._deadline_ms(source) for source in self._sources.values()]
         deadlines += [until_ms for until_ms, _ in islice(self._suspended.values(), 1)]

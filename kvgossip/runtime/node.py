@@ -20,6 +20,7 @@ from kvgossip.model.secret import ClusterSecret
 from kvgossip.node.contract.effects import Event, Now
 from kvgossip.node.contract.results import Left
 from kvgossip.node.contract.status import Checked, MemberStatus
+from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.members.leaving import GRACE_MS, LEAVE_TIMEOUT_MS
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
@@ -352,6 +353,7 @@ class Node(ClientWrites):
         self._joining.attach(self._transport, self.replica.is_stranger)
         self._advertising.attach(self._transport, advertised)
         self._watchdog.start()
+        self._tasks.append(asyncio.create_task(self._sample_lag()))
         await self._transport.start(sock)
         seeding = self._joining.hand_on_seeds(engine, lambda: self.replica.is_looking)
         self._tasks.append(asyncio.create_task(seeding))
@@ -515,6 +517,11 @@ class Node(ClientWrites):
                 await asyncio.wait_for(
                     engine.disk_changed.wait(), self.settings.tuning.vitals_interval_ms / 1_000
                 )
+
+    async def _sample_lag(self) -> None:
+        while True:
+            self.replica.sample_lag(self.now())
+            await asyncio.sleep(SAMPLE_INTERVAL_MS / 1_000)
 
     def _log_event(self, name: str, **fields: str | int) -> None:
         self._log_fields(name, fields)

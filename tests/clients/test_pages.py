@@ -10,6 +10,8 @@ import pytest
 
 from kvgossip.api.search import browsing
 from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.node.replica import Replica
+from tests.api.operators.test_lag import BEHIND, STALLED, UNKNOWN
 from tests.api.served import Served, memory_node, serving
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
@@ -89,6 +91,26 @@ def test_every_screen_fits_and_complains_of_nothing(
     assert tab.run(FAINT_TEXTS) == []
     assert tab.run("document.documentElement.scrollWidth") <= width
     assert tab.run("document.querySelectorAll('h1').length") <= 1
+    assert tab.errors == []
+
+
+def test_the_cluster_screen_shows_the_lag_until_the_node_has_caught_up(
+    tab: Tab, served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for lag, words in (
+        (BEHIND, ("About 14,200 entries (3.9 MB)", "447 entries/s (124 kB/s)", "About 31 s left")),
+        (UNKNOWN, ("Time remaining unknown",)),
+        (STALLED, ("No progress for 42 s", "is not catching up")),
+    ):
+        monkeypatch.setattr(Replica, "lag", lambda replica, now, lag=lag: lag)
+        tab.open(page(served, SCREENS["cluster"]), width=390)
+        for text in words:
+            tab.shows(text)
+        assert tab.run("document.querySelector('.lag progress').hidden") == (lag is UNKNOWN)
+        assert tab.run(FAINT_TEXTS) == []
+        assert tab.run("document.documentElement.scrollWidth") <= 390
+    monkeypatch.undo()
+    tab.until("document.querySelector('.lag').hidden")
     assert tab.errors == []
 
 

@@ -165,6 +165,22 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="KvgossipDataIncomplete", alertstate="firing", severity="warning", instance="n1", kind="data-incomplete"}'
             value: 1
+  - name: one node catches up slowly, and another one makes no progress
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_catch_up_stalled_seconds{instance="n1"}'
+        values: '0 20 0 40 0 20 0 0 30 0 0'
+      - series: 'kvgossip_catch_up_stalled_seconds{instance="n2"}'
+        values: '0+60x10'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 4m
+        exp_samples: []
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 8m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipCatchUpStalled", alertstate="firing", severity="warning", instance="n2"}'
+            value: 1
   - name: the last backup is two days old, and its node was replaced
     interval: 1m
     # Time begins at 0 here, so both backups were taken before.

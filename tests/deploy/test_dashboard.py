@@ -13,6 +13,7 @@ COLUMNS = 24
 KNOWN_UNITS = {"none", "short", "ops", "s", "Bps", "bytes"}
 WANTED = (
     "kvgossip_replication_lag_seconds_bucket",
+    "kvgossip_catch_up_missing_entries",
     "kvgossip_requests_total",
     "kvgossip_writes_total",
     "kvgossip_exchanges_completed_total",

@@ -23,6 +23,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 
 from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.request import Request
+from kvgossip.api.operators.lag import lag_gauges
 from kvgossip.model.member import STOPPING
 from kvgossip.node.contract.results import Refusal
 from kvgossip.node.contract.status import MemberStatus, Status
@@ -97,6 +98,7 @@ class NodeCollector(Collector):
         status, counters = self._node.replica.status(), self._node.counters()
         yield _build_info(status)
         yield from self._state(status)
+        yield from (_gauge(*gauge) for gauge in lag_gauges(self._node.replica.lag(self._node.now())))
         for name, help_text in _COUNTERS.items():
             yield CounterMetricFamily(PREFIX + name, help_text, value=counters.get(name, 0))
         yield from _traffic(counters)

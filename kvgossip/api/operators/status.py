@@ -4,6 +4,7 @@ from kvgossip.api.http.answer import Answer, Json, json_answer
 from kvgossip.api.http.health import why_not_ready
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.web_pages import READING
+from kvgossip.api.operators.lag import lag_json
 from kvgossip.api.operators.retirement import retirement_json
 from kvgossip.api.operators.seed_json import joined_json
 from kvgossip.model.clock import NodeClock
@@ -36,6 +37,7 @@ async def get(node: Node, request: Request) -> Answer:
             "root": status.root,
             "entries": status.entry_count,
             "staleness_ms": node.replica.staleness_ms(node.now()),
+            "lag": lag_json(node.replica.lag(node.now())),
             "hot_rumors": status.hot_rumor_count,
             "retirement": retirement_json(node),
             "clock": _clock_json(status.clock),

@@ -5,11 +5,11 @@ const POLL_MS = 2000;
 const PROBLEMS_SHOWN = 10;
 
 function clusterScreen(main) {
-  const [health, table, facts] = [healthBanner(), membersTable(), el("dl", { class: "body" })];
+  const [health, lag, table, facts] = [healthBanner(), lagPanel(), membersTable(), el("dl", { class: "body" })];
   const charts = CHARTS.map(chartOf);
   const card = (title, body) => el("section", { class: "panel card" }, el("div", { class: "head" }, el("h2", {}, title)), body);
   main.append(el("div", { class: "cluster" },
-    health.root, el("div", { class: "charts" }, charts.map(({ root }) => root)), table.parts,
+    health.root, lag.root, el("div", { class: "charts" }, charts.map(({ root }) => root)), table.parts,
     el("div", { class: "pair" }, card("This node", facts), card("Common operations", operations()))));
 
   every(POLL_MS, async () => {
@@ -20,6 +20,7 @@ function clusterScreen(main) {
     noteMembers(members);
     addSample(status);
     health.show(members, status);
+    lag.show(status.lag);
     charts.forEach(({ draw }) => draw());
     table.show(members);
     showFacts(facts, status);
@@ -66,6 +67,7 @@ function problemsOf(status) {
     !status.is_ready && `This node is not serving clients: it ${status.not_ready_because || "is starting or stopping"}.`,
     status.read_only_because && `This node rejects writes: ${status.read_only_because}.`,
     status.incomplete_because && status.is_ready && `This node ${status.incomplete_because}.`,
+    status.lag?.stalled_ms && "This node is behind the other nodes and is not catching up.",
     status.refused_because && `Most nodes reject this node: ${status.refused_because}.`,
   ].filter(Boolean);
 }

@@ -96,7 +96,7 @@ OF_OPERATORS: tuple[Route, ...] = (
         Plain(status.get),
         OBSERVE,
         "Get the status of this node",
-        _json(200, "The status of this node"),
+        _json(200, "The status of this node", "Status"),
     ),
     *reading(
         "/v1/writes/{dot}",

@@ -13,6 +13,7 @@ from kvgossip.api.search.browsing import FOLDER, KINDS
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.model.aggregate import METRICS
 from kvgossip.model.member import NODE_NAME_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX
+from kvgossip.node.contract.status import LagReason
 
 _STRING: Json = {"type": "string"}
 _FLAG: Json = {"type": "boolean"}
@@ -222,6 +223,7 @@ _CURSOR: Json = {"type": ["string", "null"]}
 _NUMBER: Json = {"type": "number"}
 _MEASURED: Json = {"type": ["number", "null"]}
 """A number that this node may not have measured."""
+_ESTIMATED: Json = {"type": ["integer", "null"]}
 _CONTENT: dict[str, Json] = {"value": _STRING, "value_base64": _STRING, "expires_ms": _INTEGER}
 """The fields of a value: one of the first two, and the third if it expires."""
 SCHEMAS: Mapping[str, Json] = {
@@ -284,6 +286,33 @@ SCHEMAS: Mapping[str, Json] = {
     "SetMembers": _object({}, members=_STRINGS, cursor=_CURSOR, count=_INTEGER),
     "Fields": _object({}, fields={"type": "object"}, cursor=_CURSOR, count=_INTEGER, sum=_INTEGER),
     "Deleted": _object({"deleted": _INTEGER, "kept": _INTEGER}),
+    "Status": _object(
+        {
+            "node": _STRING,
+            "cluster": _STRING,
+            "software": _STRING,
+            "is_ready": _FLAG,
+            "has_joined": _FLAG,
+            "troubles": _STRINGS,
+            "root": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
+            "entries": _INTEGER,
+            "staleness_ms": _MEASURED,
+            "lag": {"anyOf": [{"$ref": "#/components/schemas/Lag"}, {"type": "null"}]},
+        }
+    ),
+    "Lag": _object(
+        {
+            "reason": {"enum": [reason.value for reason in LagReason]},
+            "missing_entries": _ESTIMATED,
+            "missing_bytes": _ESTIMATED,
+            "received_entries": _INTEGER,
+            "received_bytes": _INTEGER,
+            "entries_per_s": _NUMBER,
+            "bytes_per_s": _INTEGER,
+            "remaining_ms": _ESTIMATED,
+            "stalled_ms": _INTEGER,
+        }
+    ),
     "Members": _object({"members": {"type": "array", "items": {"$ref": "#/components/schemas/Member"}}}),
     "Sample": _object({"peer": {"$ref": "#/components/schemas/Member"}}),
     "Member": _object(

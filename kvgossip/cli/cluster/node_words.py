@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any, TypeAlias
 
 from kvgossip.cli.cluster.joined import Seed, seeds_of
+from kvgossip.cli.cluster.lag import describe_lag
 from kvgossip.cli.cluster.retirement import lines
 
 Status: TypeAlias = dict[str, Any]
@@ -30,6 +31,8 @@ def describe(status: Status, key_count: int) -> Iterator[tuple[str, str]]:
     yield "cluster", status["cluster"]
     yield "release", status["software"]
     yield "health", "; ".join(_health(status))
+    if lag := status.get("lag"):  # a node of 0.3.0 does not report it
+        yield from describe_lag(lag)
     members = status.get("members")  # a node of 0.3.0 does not say
     if members is not None:
         yield "members", _members(members)

@@ -112,5 +112,6 @@ def _rows(status: dict[str, Any]) -> list[tuple[str, str]]:
         f"clock {replica}": ", ".join(f"{first}-{last}" for first, last in covered)
         for replica, covered in clock.items()
     }
-    named = {**status, **seeds, **ranges, **counters}
+    lag = {f"lag {name}": value for name, value in status.pop("lag").items()} if status.get("lag") else {}
+    named = {**status, **lag, **seeds, **ranges, **counters}
     return [(name, value if isinstance(value, str) else json.dumps(value)) for name, value in named.items()]

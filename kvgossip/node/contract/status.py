@@ -1,6 +1,7 @@
 """What a replica says about itself and its members: plain values for ``/v1/status``, logs and tests."""
 
 from dataclasses import dataclass, replace
+from enum import StrEnum
 
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.dot import Dot
@@ -49,6 +50,34 @@ class Status:
     """None before the first walk has ended."""
     counters: dict[str, int]
     """Totals since the start by stable names such as ``frames_refused`` or ``exchange_bytes_sent``."""
+
+
+class LagReason(StrEnum):
+    """Why a node is behind."""
+
+    BOOTSTRAP = "bootstrap"
+    RESTORE = "restore"
+    REPLICATION = "replication"
+    """It has missed writes, or they arrive more slowly than they are made."""
+
+
+@dataclass(frozen=True, slots=True)
+class Lag:
+    """An estimate of how far a node is behind its peers. What cannot be estimated yet is None."""
+
+    reason: LagReason
+    missing_entries: int | None
+    missing_bytes: int | None
+    received_entries: int
+    """Since this catch-up began."""
+    received_bytes: int
+    entries_per_s: float
+    bytes_per_s: float
+    """Of keys and entries, before compression."""
+    remaining_ms: int | None
+    """At the current rate, and without further writes."""
+    stalled_ms: int
+    """How long nothing has arrived; 0 while the node makes progress."""
 
 
 @dataclass(frozen=True, slots=True)

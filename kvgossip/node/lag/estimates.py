@@ -1,0 +1,100 @@
+"""Estimates of how many entries are still to come, made from those that have arrived.
+
+No message says how much its sender has left. But both ways of catching up send in a known order: anti-entropy
+in order of key hash, and the replication log in order of time.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
+from math import log
+
+from kvgossip.model.clock import NodeClock
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Key
+from kvgossip.store.base import HASH_MAX
+
+SAMPLE_COUNT_MIN = 16
+SAMPLE_COUNT_MAX = 2_048
+UNVISITED_GAPS = 9
+"""A gap of this many mean gaps counts as unvisited. Only one gap in 8,000 is that long by chance."""
+NOISE_SHARE = 0.005
+"""An estimate below this share of what has arrived is explained by such chance gaps."""
+
+
+class HashCoverage:
+    """The part of the hash space that anti-entropy has repaired, and the number of entries in the rest.
+
+    Differences are spread evenly over the hashes, whether they are new, overwritten or deleted keys, and they
+    are repaired range by range. So the short gaps between the hashes of repaired entries give the density of
+    differences, and the long gaps are the ranges that are still to come.
+
+    Ranges that were repaired before this object was created look unvisited, so the estimate is too high for a
+    repair that resumes after a restart.
+    """
+
+    def __init__(self, hash_of: Callable[[Key], int]) -> None:
+        self._hash_of = hash_of
+        self._digests: dict[int, int] = {}
+        """The sample, by key hash: the entries whose digest is a multiple of ``_step``."""
+        self._step = 1
+
+    def add(self, entries: Iterable[tuple[Key, int]]) -> None:
+        """Record repaired entries, each as its key and digest."""
+        mask = self._step - 1
+        self._digests |= {self._hash_of(key): digest for key, digest in entries if not digest & mask}
+        while len(self._digests) > SAMPLE_COUNT_MAX:
+            self._digests = {at: digest for at, digest in self._digests.items() if not digest & self._step}
+            self._step *= 2
+
+    def estimate_missing(self) -> int | None:
+        """Return the number of entries in the unvisited ranges, or None while the sample is too small."""
+        if len(self._digests) < SAMPLE_COUNT_MIN:
+            return None
+        hashes = sorted(self._digests)
+        gaps = sorted(high - low for low, high in pairwise([*hashes, hashes[0] + HASH_MAX + 1]))
+        # The gaps are exponentially distributed, and their median is not distorted by the unvisited ranges.
+        limit = UNVISITED_GAPS * gaps[len(gaps) // 2] / log(2)
+        visited = [gap for gap in gaps if gap <= limit]
+        mean = sum(visited) / len(visited)
+        missing = sum(gap / mean - 1 for gap in gaps[len(visited) :])
+        return 0 if missing < NOISE_SHARE * len(gaps) else round(missing * self._step)
+
+
+class LogBacklog:
+    """The entries that a peer has yet to replay from its replication log.
+
+    The log replays the last version of each key, in the order of the keys' first writes. The mean number of
+    writes that follow the versions of the first batch is the number of distinct keys, whether each key was
+    written once or keys were overwritten at random. That holds for a later batch only if its keys were not
+    overwritten, so otherwise the estimate is counted down.
+    """
+
+    def __init__(self) -> None:
+        self.count: int | None = None
+        """None if the end of the log is not known, or more has arrived than was expected."""
+        self._is_first = True
+
+    def add(self, batch: Sequence[Sequence[Dot]], *, announced: Dot | None, clock: NodeClock) -> None:
+        """Record a batch, given as the dots of each entry.
+
+        ``announced`` is the peer's last write according to its Hello, and ``clock`` is this node's.
+        """
+        writers = Counter(dot.writer for dots in batch for dot in dots)
+        if not writers:
+            return
+        [(writer, _)] = writers.most_common(1)
+        counters = [max(own) for dots in batch if (own := [d.counter for d in dots if d.writer == writer])]
+        last_announced = announced.counter if announced is not None and announced.writer == writer else 0
+        end = max(last_announced, clock.greatest(writer))
+        following = max(end - sum(counters) // len(counters) - len(counters) // 2, 0)
+        is_end_known = last_announced >= max(counters) or following >= len(counters)
+        is_in_order = max(counters) - min(counters) < 2 * len(counters)
+        self.count_down(len(batch))
+        if is_end_known and (self._is_first or is_in_order):
+            self.count = following if self.count is None else min(self.count, following)
+        self._is_first = False
+
+    def count_down(self, arrived_count: int) -> None:
+        """Record that some of the entries have arrived, from the log or by anti-entropy."""
+        self.count = self.count - arrived_count if self.count and self.count > arrived_count else None

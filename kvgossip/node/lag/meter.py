@@ -1,0 +1,285 @@
+"""The lag meter: whether this node is behind its peers, by about how much, and how fast it catches up.
+
+The meter only observes. It sends nothing, draws no random numbers and has no deadline, and it does nothing
+until the runtime begins to call ``sample`` once a second. A node is behind while any of these holds:
+
+* It is bootstrapping, or was restored from a backup and has not synced yet.
+* A peer is sending it more than a few *overdue* entries, which were written over ``OVERDUE_MS`` ago. Entries
+  that are merely in flight do not count, so ordinary write load never shows as lag.
+* A peer has announced more entries than this node holds (``node/lag/row_deficit.py``).
+* A large value has been on its way for ``OVERDUE_MS``.
+
+Each sign has its own estimate of the missing entries (``node/lag/estimates.py``). They overlap, so the
+highest one is reported. Writes on the other side of a network partition are unknown until it heals.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from kvgossip.config import Tuning
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Address, Key
+from kvgossip.model.member import Member
+from kvgossip.model.stamp import stamp_ms
+from kvgossip.node.clocks.wall_clock import WallClock
+from kvgossip.node.contract.effects import Now
+from kvgossip.node.contract.status import Lag, LagReason
+from kvgossip.node.lag.estimates import HashCoverage, LogBacklog
+from kvgossip.node.lag.progress import WINDOW_MS, Progress
+from kvgossip.node.lag.row_deficit import OVERDUE_MS, RowDeficit
+from kvgossip.node.members.catching_up import Stage
+from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
+from kvgossip.node.writing.staged_row import StagedRow
+from kvgossip.node.writing.staging import Staging
+from kvgossip.protocol.members.member_table import MemberTable
+from kvgossip.protocol.transfer import Name, Transfers
+from kvgossip.store.base import Store
+from kvgossip.wire import messages as m
+
+SAMPLE_INTERVAL_MS = 1_000
+FEW_ENTRIES = 32
+"""Anti-entropy repairs this many entries now and then in a healthy cluster."""
+FEW_BYTES = 1 << 20
+BRIEF_MS = 1_000
+"""A catch-up that is over within this time is not reported."""
+QUIET_MS = 2_000
+"""A peer whose backlog is unknown is taken to be done after this long, or after twice its last pause."""
+_REASONS = {Stage.COPYING: LagReason.BOOTSTRAP, Stage.RESTORED: LagReason.RESTORE}
+
+
+@dataclass(slots=True)
+class _Source:
+    """A peer that is sending overdue entries."""
+
+    began_ms: int
+    last_ms: int
+    pause_ms: int = 0
+    overdue_count: int = 0
+    overdue_bytes: int = 0
+    is_repairing: bool = False
+    """True if some came by anti-entropy."""
+    log: LogBacklog = field(default_factory=LogBacklog)
+
+    @property
+    def is_much(self) -> bool:
+        return self.overdue_count > FEW_ENTRIES or self.overdue_bytes > FEW_BYTES
+
+    def is_significant(self, now_ms: int) -> bool:
+        return self.is_much and now_ms - self.began_ms >= BRIEF_MS
+
+
+class LagMeter:
+    """Collects the signs of lag. Its tables have at most one row for each member or unfinished transfer."""
+
+    def __init__(
+        self,
+        table: MemberTable,
+        store: Store,
+        staging: Staging,
+        *,
+        clock: WallClock,
+        transfers: Transfers,
+        read_stage: Callable[[], Stage],
+        tuning: Tuning,
+        now_ms: int,
+    ) -> None:
+        self._table = table
+        self._store = store
+        self._staging = staging
+        self._clock = clock
+        self._transfers = transfers
+        self._read_stage = read_stage
+        self._tuning = tuning
+        self._overdue_offset_ms: int | None = None
+        """Added to the monotonic time, it gives the wall time before which a write is overdue."""
+        self._sources: dict[Address, _Source] = {}
+        self._last_writes: dict[Address, Dot] = {}
+        """The last write of each peer, according to its Hello."""
+        self._opened_row_count = 0
+        """The highest entry count that an anti-entropy round has shown during the bootstrap."""
+        self._transfer_began_ms: dict[Name, int] = {}
+        self._slow_until_ms = now_ms
+        """Until then any transfer counts as lag, so the report lasts from one large value to the next."""
+        self._coverage = HashCoverage(staging.hash_of)
+        self._deficit = RowDeficit()
+        self._progress = Progress(now_ms)
+
+    # -- observations
+
+    def sample(self, now: Now) -> None:
+        """Take the periodic sample, every ``SAMPLE_INTERVAL_MS``."""
+        now_ms = now.monotonic_ms
+        members = self._members()
+        offsets = (self._clock.offsets.offset_ms(peer.member.replica) for peer in self._table.live())
+        skew_ms = max((abs(offset_ms or 0) for offset_ms in offsets), default=0)
+        self._overdue_offset_ms = self._clock.wall_ms(now) - now_ms - OVERDUE_MS - skew_ms
+        self._last_writes = {peer: dot for peer, dot in self._last_writes.items() if peer in members}
+        began_ms = self._transfer_began_ms
+        self._transfer_began_ms = {
+            name: began_ms.get(name, now_ms) for name in self._transfers.missing_bytes()
+        }
+        if any(now_ms - at_ms >= OVERDUE_MS for at_ms in self._transfer_began_ms.values()):
+            self._slow_until_ms = now_ms + OVERDUE_MS + QUIET_MS
+        announced, held = self._announced_count(), self._store.tree.root.row_count
+        self._deficit.sample(announced=announced, held=held, now_ms=now_ms)
+        self._keep(self._active_sources(now_ms))
+        if self._sources or self._transfer_began_ms or self.read(now_ms) is not None:
+            self._progress.sample(now_ms)
+        else:
+            self._progress = Progress(now_ms)
+
+    def note_hello(self, sender: Address, hello: m.Hello) -> None:
+        if self._overdue_offset_ms is not None:
+            self._last_writes[sender] = Dot(hello.me.replica, hello.me.counter)
+
+    def note_exchange(self, message: m.ExchangeMessage) -> None:
+        """Record the entry count in an opening, which is more recent than the peer's member record."""
+        if isinstance(message, m.ExchangeOpen | m.ExchangeOpened) and self._read_stage() is Stage.COPYING:
+            self._opened_row_count = max(self._opened_row_count, message.row_count)
+
+    def note_chunk(self, chunk: m.Chunk, now_ms: int) -> None:
+        if chunk.data:
+            self._progress.add(entry_count=0, byte_count=len(chunk.data), now_ms=now_ms)
+
+    def note_merged(self, job: MergeJob, rows: Mapping[Key, StagedRow], now_ms: int) -> None:
+        """Record the new entries of a message, which became durable with ``rows``."""
+        if self._overdue_offset_ms is None or not job.news:
+            return
+        note = job.origin.note if isinstance(job.origin, RumorOrigin) else None
+        is_repair, is_replay = not isinstance(job.origin, RumorOrigin), note == m.MISSED_NOTE
+        overdue_ms = now_ms + self._overdue_offset_ms
+        if not (is_repair or is_replay or _is_older(rows.get(job.news[0][0]), overdue_ms)):
+            return  # the hot path: ordinary gossip
+        merged = [row for key, _ in job.news if (row := rows.get(key)) is not None]
+        examined = merged[:FEW_ENTRIES]
+        share = sum(_is_older(row, overdue_ms) for row in examined) / max(len(examined), 1)
+        sizes = [len(row.key) + len(row.data or b"") for row in merged]
+        inline_max = self._tuning.inline_bytes_max if is_repair else self._tuning.rumor_inline_bytes_max
+        inline_bytes = sum([size for size in sizes if size <= inline_max])  # the others came as chunks
+        self._progress.add(entry_count=len(job.news), byte_count=inline_bytes, now_ms=now_ms)
+
+        source = self._sources.setdefault(job.sender, _Source(now_ms, now_ms))
+        source.pause_ms, source.last_ms = max(now_ms - source.last_ms, source.pause_ms // 2), now_ms
+        source.overdue_count += round(share * len(job.news))
+        source.overdue_bytes += round(share * sum(sizes))
+        if is_repair:
+            source.is_repairing = True
+            self._coverage.add(job.news)
+            for other in self._sources.values():  # anti-entropy takes over from a replay that times out
+                other.log.count_down(len(job.news))
+        elif is_replay:
+            batch = [row.entry.dots() for row in merged if row.entry is not None]
+            source.log.add(
+                batch, announced=self._last_writes.get(job.sender), clock=self._staging.committed_clock
+            )
+
+    def note_equal(self, peer: Address, at_ms: int) -> None:
+        """Record that an anti-entropy round has brought all that ``peer`` had at ``at_ms``.
+
+        That also settles other sources if ``peer`` has taken over their repair, or if they have fallen silent
+        and ``peer``, which is in their zone, is likely to have their data.
+        """
+        if not self._sources:
+            return
+        settled = self._sources.pop(peer, None)
+        has_taken_over = settled is not None and settled.is_repairing and settled.is_much
+        zones = {address: member.zone for address, member in self._members().items()}
+        self._keep(
+            {
+                address: source
+                for address, source in self._sources.items()
+                if not (has_taken_over and source.is_repairing)
+                and not (at_ms - source.last_ms >= WINDOW_MS and zones.get(address) == zones.get(peer))
+            }
+        )
+
+    # -- the estimate
+
+    def read(self, now_ms: int) -> Lag | None:
+        """Return the current estimate, or None if this node is not known to be behind."""
+        reason = _REASONS.get(self._read_stage(), LagReason.REPLICATION)
+        is_incomplete = reason is not LagReason.REPLICATION
+        held = self._store.tree.root.row_count
+        deficit = self._deficit.count(announced=self._announced_count(), held=held)
+        transfers = self._transfers.missing_bytes()
+        sources = [
+            s for s in self._active_sources(now_ms).values() if is_incomplete or s.is_significant(now_ms)
+        ]
+        backlogs = [self._backlog_of(source) for source in sources]
+        if not (
+            is_incomplete
+            or any(backlog != 0 for backlog in backlogs)
+            or (deficit and self._deficit.is_overdue(held=held, now_ms=now_ms))
+            or (transfers and now_ms < self._slow_until_ms)
+        ):
+            return None
+        missing: int | None = max(deficit, len(transfers))
+        if reason is not LagReason.BOOTSTRAP or not deficit:  # in a bootstrap, the deficit is exact
+            replayed = sum(source.log.count or 0 for source in sources)
+            missing = max(deficit, len(transfers), replayed, *(backlog or 0 for backlog in backlogs))
+        if not missing and (not backlogs or None in backlogs):
+            missing = None
+        return self._describe(reason, missing, transfers, now_ms)
+
+    def _describe(
+        self, reason: LagReason, missing: int | None, transfers: Mapping[Name, int], now_ms: int
+    ) -> Lag:
+        progress, pending_bytes = self._progress, sum(transfers.values())
+        entry_rate, byte_rate = progress.rates(now_ms)
+        known_count = progress.entry_count + len(transfers)
+        missing_bytes = remaining_ms = None
+        if missing is not None and known_count:
+            mean_bytes = (progress.byte_count + pending_bytes) / known_count
+            missing_bytes = pending_bytes + round((missing - len(transfers)) * mean_bytes)
+            remaining_ms = round(missing_bytes / byte_rate * 1_000) if byte_rate else None
+        return Lag(
+            reason=reason,
+            missing_entries=missing,
+            missing_bytes=missing_bytes,
+            received_entries=progress.entry_count,
+            received_bytes=progress.byte_count,
+            entries_per_s=entry_rate,
+            bytes_per_s=byte_rate,
+            remaining_ms=remaining_ms,
+            stalled_ms=now_ms - progress.advanced_ms if progress.is_stalled(now_ms) else 0,
+        )
+
+    # -- details
+
+    def _members(self) -> dict[Address, Member]:
+        """Return the peers that have not left. A live one takes precedence over others at its address."""
+        return {peer.member.peer: peer.member for peer in (*self._table.waited_for(), *self._table.live())}
+
+    def _announced_count(self) -> int:
+        """Return the highest entry count of a peer. An unhealthy peer may be unable to collect garbage."""
+        if self._read_stage() is Stage.COPYING:
+            return max([self._opened_row_count, *(member.entries for member in self._members().values())])
+        return max((peer.member.entries for peer in self._table.live() if peer.member.is_fit), default=0)
+
+    def _active_sources(self, now_ms: int) -> dict[Address, _Source]:
+        """Return the sources that may have more to send."""
+        if not self._sources:
+            return {}
+        members, root = self._members(), self._store.tree.root.sum
+        return {
+            address: source
+            for address, source in self._sources.items()
+            if address in members and members[address].root != root and not self._is_done(source, now_ms)
+        }
+
+    def _is_done(self, source: _Source, now_ms: int) -> bool:
+        quiet_ms = WINDOW_MS if source.is_repairing else max(QUIET_MS, 2 * source.pause_ms)
+        return now_ms - source.last_ms >= quiet_ms and not (source.is_much and self._backlog_of(source))
+
+    def _backlog_of(self, source: _Source) -> int | None:
+        repairing = self._coverage.estimate_missing() if source.is_repairing else None
+        return max((count for count in (repairing, source.log.count) if count is not None), default=None)
+
+    def _keep(self, sources: dict[Address, _Source]) -> None:
+        self._sources = sources
+        if not any(source.is_repairing for source in sources.values()):
+            self._coverage = HashCoverage(self._staging.hash_of)
+
+
+def _is_older(row: StagedRow | None, wall_ms: int) -> bool:
+    return row is not None and row.entry is not None and stamp_ms(row.entry.last_stamp) < wall_ms

@@ -1,0 +1,42 @@
+"""The row deficit: how many more entries a peer has announced than this node holds.
+
+It is a lower bound of what is missing, because it does not see overwritten keys. Two healthy nodes also
+differ in their counts, and neither cause may count as lag:
+
+* Writes are in flight. So a deficit is overdue only if it is also one against an earlier announcement.
+* Garbage collection runs at different times. So the comparison is with this node's recent maximum.
+"""
+
+from collections import deque
+from typing import NamedTuple
+
+OVERDUE_MS = 3_000
+"""A write that has not arrived after this long is no longer just in flight."""
+PEAK_MS = 180_000
+"""Long enough for all peers to collect the same garbage and to announce their new counts."""
+
+
+class _Sample(NamedTuple):
+    at_ms: int
+    announced: int
+    held: int
+
+
+class RowDeficit:
+    """The highest count that a peer has announced, and this node's count, over the last ``PEAK_MS``."""
+
+    def __init__(self) -> None:
+        self._samples: deque[_Sample] = deque()
+
+    def sample(self, *, announced: int, held: int, now_ms: int) -> None:
+        self._samples.append(_Sample(now_ms, announced, held))
+        while self._samples[0].at_ms < now_ms - PEAK_MS:
+            self._samples.popleft()
+
+    def count(self, *, announced: int, held: int) -> int:
+        return max(announced - max([held, *(sample.held for sample in self._samples)]), 0)
+
+    def is_overdue(self, *, held: int, now_ms: int) -> bool:
+        """Return True if this node has not reached a count that was announced ``OVERDUE_MS`` ago."""
+        earlier = (s.announced for s in reversed(self._samples) if s.at_ms <= now_ms - OVERDUE_MS)
+        return self.count(announced=next(earlier, 0), held=held) > 0

@@ -1,0 +1,336 @@
+"""The lag estimate, compared with the true number of missing entries while a node catches up."""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from random import Random
+
+import pytest
+
+from kvgossip.config import Tuning
+from kvgossip.model.clock import NodeClock
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Key, ReplicaId
+from kvgossip.model.value import Value
+from kvgossip.node.contract.effects import Send
+from kvgossip.node.contract.status import Lag, LagReason
+from kvgossip.node.lag.estimates import SAMPLE_COUNT_MAX, HashCoverage, LogBacklog
+from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
+from kvgossip.node.lag.row_deficit import OVERDUE_MS, PEAK_MS, RowDeficit
+from kvgossip.node.members.catching_up import META_RESTORED
+from kvgossip.node.vital_signs import Vitals
+from kvgossip.node.writing.changes import Write
+from kvgossip.store.base import HASH_MAX
+from kvgossip.wire import codec
+from kvgossip.wire.messages import RumorPush
+from tests.node.hand import WALL_MS, Hand, kv, roots, with_tuning
+
+STEP_MS = 20
+SMALL_BATCHES = {"batch_rows_max": 64}
+WITH_LOG = with_tuning(**SMALL_BATCHES)
+WITHOUT_LOG = with_tuning(**SMALL_BATCHES, rumors_hot_max=10)
+
+
+@dataclass(frozen=True)
+class Reading:
+    at_ms: int
+    true_count: int
+    lag: Lag | None
+
+
+class Pair:
+    """Two nodes that are sampled like real ones, on a link where small frames overtake bulk data."""
+
+    def __init__(self, one: Hand, two: Hand, *, samples: bool = True) -> None:
+        self.hands = [one, two]
+        self.bytes_per_ms = 1_000_000
+        self.is_cut = False
+        self.drops: Callable[[Send], bool] = lambda send: False
+        self.frames: list[bytes] = []
+        self._samples = samples
+        self._queues: list[deque[Send]] = [deque(), deque()]
+        self._credits = [0, 0]
+
+    def step(self) -> None:
+        for hand in self.hands:
+            if hand.ms % Tuning().vitals_interval_ms == 0:
+                hand.replica.handle_vitals(Vitals(0, 0, 0), hand.now)
+                hand.pump()
+            if self._samples and hand.ms % SAMPLE_INTERVAL_MS == 0:
+                hand.replica.sample_lag(hand.now)
+            hand.advance(STEP_MS)
+            hand.commit()
+        for index, sender in enumerate(self.hands):
+            queue, sends, sender.sends = self._queues[index], sender.sends, []
+            self.frames += [send.data for send in sends]
+            if self.is_cut:
+                queue.clear()
+                continue
+            queue.extend(send for send in sends if send.is_bulk and not self.drops(send))
+            arrived = [send for send in sends if not send.is_bulk]
+            self._credits[index] = self._credits[index] + self.bytes_per_ms * STEP_MS if queue else 0
+            while queue and len(queue[0].data) <= self._credits[index]:
+                self._credits[index] -= len(queue[0].data)
+                arrived.append(queue.popleft())
+            for send in arrived:
+                self.hands[1 - index].receive_bytes(sender, send.data)
+                self.hands[1 - index].commit()
+
+    def run(self, ms: int) -> None:
+        for _ in range(ms // STEP_MS):
+            self.step()
+
+    def heal(self, *, bytes_per_ms: int) -> None:
+        self.is_cut, self.bytes_per_ms = False, bytes_per_ms
+        for hand, other in (self.hands, self.hands[::-1]):
+            hand.replica.handle_connected(other.address, hand.now)
+            hand.pump()
+
+    def follow(self, behind: Hand, keys: Iterable[Key]) -> list[Reading]:
+        """Read the lag once a second until the nodes converge, and check that it is gone soon after."""
+        [ahead] = [hand for hand in self.hands if hand is not behind]
+        missing, readings = set(keys), []
+        while len(roots(self.hands)) > 1:
+            assert len(readings) < 200, "the nodes do not converge"
+            missing = {key for key in missing if behind.store.get(key) != ahead.store.get(key)}
+            readings.append(Reading(behind.ms, len(missing), lag_of(behind)))
+            self.run(1_000)
+        self.run(3_000)
+        assert [lag_of(hand) for hand in self.hands] == [None, None]
+        return readings
+
+
+def lag_of(hand: Hand) -> Lag | None:
+    return hand.replica.lag(hand.now)
+
+
+def write(hand: Hand, numbers: Iterable[int], body: bytes = b"x" * 100) -> list[Key]:
+    keys = [kv(f"{number:06}") for number in numbers]
+    for at in range(0, len(keys), 10):
+        hand.replica.write([Write(key, Value(body)) for key in keys[at : at + 10]], hand.now)
+        hand.pump()
+        hand.commit()
+    return keys
+
+
+def converged(count: int, tuning: Tuning, *, wall_ms: int = WALL_MS, samples: bool = True) -> Pair:
+    one, two = Hand("n1", tuning=tuning), Hand("n2", seeds=["n1"], tuning=tuning, wall_ms=wall_ms)
+    pair = Pair(one, two, samples=samples)
+    write(one, range(count))
+    pair.run(6_000)
+    assert len(roots(pair.hands)) == 1
+    return pair
+
+
+def partitioned(count: int, tuning: Tuning) -> Pair:
+    pair = converged(count, tuning)
+    pair.is_cut = True
+    pair.run(15_000)
+    return pair
+
+
+def check_estimates(readings: list[Reading], *, error: float) -> None:
+    """From a fifth of the way on, every estimate is within ``error`` of the initial number of entries."""
+    total = readings[0].true_count
+    middle = [reading for reading in readings if 0.1 * total <= reading.true_count <= 0.8 * total]
+    assert len(middle) >= 4
+    for reading in middle:
+        assert reading.lag is not None
+        assert reading.lag.missing_entries == pytest.approx(reading.true_count, abs=error * total)
+
+
+def check_time_remaining(readings: list[Reading]) -> None:
+    halfway = next(reading for reading in readings if reading.true_count <= readings[0].true_count / 2)
+    assert halfway.lag is not None
+    assert halfway.lag.remaining_ms == pytest.approx(readings[-1].at_ms + 500 - halfway.at_ms, rel=0.35)
+
+
+def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None:
+    one, two = Hand("n1", tuning=WITH_LOG), Hand("n2", seeds=["n1"], tuning=WITH_LOG)
+    pair = Pair(one, two)
+    pair.bytes_per_ms = 30
+    one.advance(STEP_MS)  # so that its member record says for five seconds that it is empty
+    readings = pair.follow(two, write(one, range(3_000)))
+    check_estimates(readings, error=0)
+    check_time_remaining(readings)
+    lag = readings[len(readings) // 2].lag
+    assert lag is not None
+    assert (lag.reason, lag.stalled_ms) == (LagReason.BOOTSTRAP, 0)
+    assert lag.bytes_per_s == pytest.approx(30_000, rel=0.25)
+    assert lag.entries_per_s == pytest.approx(3_000 / len(readings), rel=0.25)
+
+
+@pytest.mark.parametrize("behind", [0, 1], ids=["fetching", "being-sent"])
+@pytest.mark.parametrize(
+    ("changed", "error"),
+    [(range(0, 6_000, 3), 0.2), (range(5_000, 7_000), 0.4)],
+    ids=["overwritten", "half-new"],
+)
+def test_anti_entropy_after_a_partition(behind: int, changed: range, error: float) -> None:
+    pair = partitioned(6_000, WITHOUT_LOG)
+    keys = write(pair.hands[1 - behind], changed)
+    pair.run(5_000)
+    assert lag_of(pair.hands[behind]) is None, "it cannot know what happens beyond the partition"
+    pair.heal(bytes_per_ms=30)
+    readings = pair.follow(pair.hands[behind], keys)
+    check_estimates(readings, error=error)
+    check_time_remaining(readings)
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [range(3_000), [*range(3_000)] * 2, Random(1).choices(range(3_000), k=7_000)],
+    ids=["once", "in-turn", "at-random"],
+)
+def test_a_replay_of_the_replication_log(changed: Iterable[int]) -> None:
+    pair = partitioned(3_000, WITH_LOG)
+    one, two = pair.hands
+    keys = write(one, changed)
+    pair.run(5_000)
+    before = two.replica.status().counters.get("entries_by_rumor", 0)
+    pair.heal(bytes_per_ms=55)
+    check_estimates(pair.follow(two, keys), error=0.25)
+    assert two.replica.status().counters["entries_by_rumor"] - before == len(set(keys))
+
+
+def test_a_replay_that_anti_entropy_completes() -> None:
+    pair = partitioned(2_000, WITH_LOG)
+    one, two = pair.hands
+    keys = write(one, range(2_000))
+    pair.run(5_000)
+    pair.heal(bytes_per_ms=30)
+    pair.run(3_000)
+    pair.drops = lambda send: isinstance(codec.decode(send.data), RumorPush)
+    check_estimates(pair.follow(two, keys), error=0.25)
+    assert two.replica.status().counters["entries_by_exchange"] > 1_000
+
+
+def test_a_restored_node() -> None:
+    pair = converged(3_000, WITHOUT_LOG)
+    one, two = pair.hands
+    backup = two.store.reopen()
+    backup._meta[META_RESTORED] = b"\x01"
+    keys = write(one, range(2_000))
+    restored = Hand("n2", store=backup, tuning=WITHOUT_LOG, start=2, wall_ms=WALL_MS + one.ms)
+    lag = lag_of(restored)
+    assert lag is not None
+    assert (lag.reason, lag.missing_entries, lag.remaining_ms) == (LagReason.RESTORE, None, None)
+    pair = Pair(one, restored)
+    pair.heal(bytes_per_ms=30)
+    check_estimates(pair.follow(restored, keys), error=0.2)
+
+
+def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
+    pair = converged(1, with_tuning(exchange_timeout_ms=30_000, rumor_timeout_ms=30_000))
+    one, two = pair.hands
+    pair.bytes_per_ms = 125
+    readings = pair.follow(two, write(one, range(1, 11), b"x" * 400_000))
+    assert all(reading.lag for reading in readings[5:]), "the report lasts from one value to the next"
+    for reading in readings[12:-2]:
+        assert reading.lag is not None
+        assert reading.lag.missing_entries == pytest.approx(reading.true_count, abs=1)
+        assert reading.lag.bytes_per_s == pytest.approx(125_000, rel=0.2)
+        assert reading.lag.remaining_ms == pytest.approx(readings[-1].at_ms + 500 - reading.at_ms, abs=3_000)
+
+
+def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -> None:
+    pair = converged(2_000, with_tuning(batch_rows_max=32, exchange_interval_ms=600_000))
+    pair.bytes_per_ms = 20
+    readings = pair.follow(pair.hands[1], write(pair.hands[0], range(2_000)))
+    assert len(readings) > 10
+    for reading in readings[6:]:
+        assert reading.lag is not None
+        assert reading.lag.missing_entries is None
+        assert reading.lag.entries_per_s > 0
+
+
+def test_an_interrupted_repair_is_stalled_and_then_resumes() -> None:
+    pair = partitioned(3_000, WITHOUT_LOG)
+    one, two = pair.hands
+    keys = write(one, range(3_000))
+    pair.run(5_000)
+    pair.heal(bytes_per_ms=30)
+    pair.run(5_000)
+    pair.is_cut = True
+    pair.run(40_000)
+    lag = lag_of(two)
+    assert lag is not None
+    assert (lag.entries_per_s, lag.bytes_per_s, lag.remaining_ms) == (0, 0, None)
+    assert lag.stalled_ms == pytest.approx(40_000, abs=2_000)
+    pair.heal(bytes_per_ms=30)
+    readings = pair.follow(two, keys)
+    check_estimates(readings, error=0.25)
+    assert readings[4].lag is not None
+    assert readings[4].lag.stalled_ms == 0
+
+
+def keep_writing(pair: Pair, ms: int, after_step: Callable[[], None] = lambda: None) -> None:
+    rng = Random(2)
+    for _ in range(ms // STEP_MS):
+        for hand in pair.hands:
+            write(hand, [rng.randrange(5_000) for _ in range(3)])
+        if rng.random() < 0.02:
+            write(pair.hands[0], [rng.randrange(5_000)], b"x" * 100_000)
+        pair.step()
+        after_step()
+
+
+@pytest.mark.parametrize("skew_ms", [0, 4_500])
+def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
+    pair = converged(100, with_tuning(exchange_interval_ms=1_000), wall_ms=WALL_MS + skew_ms)
+
+    def check() -> None:
+        assert [lag_of(hand) for hand in pair.hands] == [None, None]
+
+    keep_writing(pair, 12_000, check)
+    assert len(roots(pair.hands)) == 2, "writes are in flight"
+
+
+def test_measuring_the_lag_changes_nothing_that_is_sent() -> None:
+    def frames(*, samples: bool) -> list[bytes]:
+        pair = converged(100, WITHOUT_LOG, samples=samples)
+        pair.is_cut = True
+        write(pair.hands[0], range(500))
+        pair.run(5_000)
+        pair.heal(bytes_per_ms=30)
+        lags: list[Lag | None] = []
+        keep_writing(pair, 5_000, lambda: lags.append(lag_of(pair.hands[1]) if samples else None))
+        assert any(lags) == samples
+        return pair.frames
+
+    assert frames(samples=True) == frames(samples=False)
+
+
+def test_a_peer_that_collects_its_garbage_later_causes_no_deficit() -> None:
+    deficit = RowDeficit()
+    deficit.sample(announced=1_000, held=1_000, now_ms=0)
+    deficit.sample(announced=1_000, held=400, now_ms=60_000)
+    assert not deficit.is_overdue(held=400, now_ms=60_000 + OVERDUE_MS)
+    deficit.sample(announced=1_000, held=400, now_ms=PEAK_MS + 1)
+    assert deficit.is_overdue(held=400, now_ms=PEAK_MS + 1)
+
+
+def test_the_hash_sample_is_bounded_and_scales_to_many_entries() -> None:
+    rng = Random(3)
+    hashes = sorted(rng.randrange(HASH_MAX) for _ in range(100_000))
+    coverage = HashCoverage(lambda key: hashes[int(key)])
+    assert coverage.estimate_missing() is None
+    for done in range(0, 100_000, 20_000):
+        coverage.add((Key(b"%d" % index), rng.getrandbits(128)) for index in range(done, done + 20_000))
+        assert coverage.estimate_missing() == pytest.approx(80_000 - done, rel=0.1)
+        assert len(coverage._digests) <= SAMPLE_COUNT_MAX
+
+
+def test_a_log_whose_end_is_not_known_gives_no_estimate() -> None:
+    writer = ReplicaId(7)
+    dots = [Dot(writer, counter) for counter in range(101, 201)]
+
+    def backlog(announced: Dot | None, *later: Dot) -> int | None:
+        log = LogBacklog()
+        log.add([(dot,) for dot in dots], announced=announced, clock=NodeClock().with_dots([*dots, *later]))
+        return log.count
+
+    assert backlog(Dot(writer, 900)) == 700
+    assert backlog(None, Dot(writer, 900)) == 700
+    assert backlog(Dot(writer, 50)) is None
+    assert backlog(Dot(ReplicaId(8), 900)) is None
