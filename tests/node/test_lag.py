@@ -221,7 +221,7 @@ def test_a_restored_node() -> None:
 
 
 def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
-    pair = converged(1, with_tuning(exchange_timeout_ms=30_000, rumor_timeout_ms=30_000))
+    pair = converged(1, Tuning())
     one, two = pair.hands
     pair.bytes_per_ms = 125
     readings = pair.follow(two, write(one, range(1, 11), b"x" * 400_000))

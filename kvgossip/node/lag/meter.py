@@ -32,6 +32,7 @@ from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.writing.staged_row import StagedRow
 from kvgossip.node.writing.staging import Staging
 from kvgossip.protocol.members.member_table import MemberTable
+from kvgossip.protocol.missed import MISSED_SEQUENCES
 from kvgossip.protocol.transfer import Name, Transfers
 from kvgossip.store.base import Store
 from kvgossip.wire import messages as m
@@ -145,8 +146,8 @@ class LagMeter:
         """Record the new entries of a message, which became durable with ``rows``."""
         if self._overdue_offset_ms is None or not job.news:
             return
-        note = job.origin.note if isinstance(job.origin, RumorOrigin) else None
-        is_repair, is_replay = not isinstance(job.origin, RumorOrigin), note == m.MISSED_NOTE
+        is_repair = not isinstance(job.origin, RumorOrigin)
+        is_replay = not is_repair and job.origin.sequence >= MISSED_SEQUENCES
         overdue_ms = now_ms + self._overdue_offset_ms
         if not (is_repair or is_replay or _is_older(rows.get(job.news[0][0]), overdue_ms)):
             return  # the hot path: ordinary gossip
