@@ -42,6 +42,7 @@ def test_version_and_help_work(tmp_path: Path, flag: str, shown: str) -> None:
         "serve --data-dir data",
         f"serve --data-dir data --invitation {'0' * 40}@127.0.0.1:1",
         "demo",
+        "bench partition",
         "account add ada --token --read",
     ],
 )

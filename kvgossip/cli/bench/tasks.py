@@ -38,6 +38,8 @@ def run_interruptibly(main: Coroutine[None, None, T]) -> T:
         return run(supervised())
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
+    finally:
+        main.close()  # it never started if the signal handlers could not be installed
 
 
 async def finish(work: Awaitable[None]) -> None:
