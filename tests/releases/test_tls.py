@@ -7,7 +7,7 @@ import pytest
 from kvgossip.runtime.links.refusal import TLS_IS_REFUSED
 from kvgossip.security.certificate import Certificate, CertificateFiles
 from tests.between import Decrypter, running
-from tests.faults.calls import status
+from tests.faults.calls import put, status
 from tests.releases.load import Load
 from tests.releases.nodes import DEADLINE_S, Code, MixedCluster, know_each_other, wait_until
 from tests.releases.release import LAST, PRESENT
@@ -104,6 +104,25 @@ def test_a_secret_alone_encrypts_the_link_to_the_last_release(
             cluster.add(name, code)
         cluster.wait_converged()
         assert [status(node)["unencrypted_links"] for node in cluster.nodes] == [[], []]
+
+
+@pytest.mark.parametrize("is_old_first", [True, False])
+def test_a_link_with_the_last_release_is_never_compressed(
+    shared: Path, tmp_path: Path, is_old_first: bool
+) -> None:
+    (tmp_path / "secret").write_text("a secret for this test")
+    nodes = (("old", LAST.build(shared), ()), ("new", PRESENT, ("--peer-compression", "always")))
+    with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
+        added = {
+            name: cluster.add(name, code, flags=flags)
+            for name, code, flags in (nodes if is_old_first else reversed(nodes))
+        }
+        cluster.wait_converged()
+        for name, node in added.items():
+            assert put(node, name, "compressible " * 1_000).status < 300
+        cluster.wait_converged()
+        assert status(added["new"])["counters"]["frame_bytes_saved"] == 0
+        assert status(added["old"])["counters"].get("frames_refused", 0) == 0
 
 
 @pytest.mark.parametrize("is_old_dialler", [True, False])

@@ -19,6 +19,11 @@ async def converse(
     """
     try:
         frame = handshake.start()
+        if sock.early_hello and frame is not None:
+            frame = None  # the upgrade request has carried it
+        elif sock.early_hello:
+            frame = handshake.receive(sock.early_hello)
+            await check(handshake)
         while True:
             if frame is not None:
                 await sock.send_bytes(frame)

@@ -181,14 +181,7 @@ class Handshake:
         0.1.0 proves. ``certificate_hash``: that of the accepting side, as this side sees it.
         ``channel_binding``: that of this side's TLS session. Both are empty without TLS.
         """
-        if is_dialler:
-            mine = replace(mine, nonce=mine.nonce[: -len(KNOWS_PLAIN)] + KNOWS_PLAIN)
-        if certificate_hash:
-            before, after = (
-                mine.nonce[:_BINDS_CHANNEL_AT],
-                mine.nonce[_BINDS_CHANNEL_AT + len(BINDS_CHANNEL) :],
-            )
-            mine = replace(mine, nonce=before + BINDS_CHANNEL + after)
+        mine = _marked(mine, is_dialler=is_dialler, is_encrypted=bool(certificate_hash))
         self.is_done = False
         self.peer: Introduction | None = None
         """Proven once ``is_done``; a claim before."""
@@ -329,11 +322,31 @@ class Handshake:
         return HandshakeError(reason, peer=peer, is_said_by_peer=is_said_by_peer)
 
 
+def encode_hello(mine: Introduction, *, is_encrypted: bool) -> bytes:
+    """The frame with which a dialler's ``Handshake`` starts, for use before the connection exists."""
+    return _Frame.HELLO.value + _marked(mine, is_dialler=True, is_encrypted=is_encrypted).encode()
+
+
+def decode_hello(frame: bytes) -> Introduction:
+    """The introduction in a frame of ``encode_hello``. A ``Handshake`` with it starts with the same frame."""
+    return Introduction.decode(frame.removeprefix(_Frame.HELLO.value))
+
+
 def encode_refusal(error: HandshakeError) -> bytes:
     """The frame that gives the peer the reason."""
     if isinstance(error, DuplicateLinkError):
         return _Frame.DUPLICATE.value
     return _Frame.REFUSE.value + error.reason[:REASON_CHARS_MAX].encode()
+
+
+def _marked(mine: Introduction, *, is_dialler: bool, is_encrypted: bool) -> Introduction:
+    """``mine`` with the markers in its nonce that say what this release supports."""
+    nonce = mine.nonce
+    if is_dialler:
+        nonce = nonce[: -len(KNOWS_PLAIN)] + KNOWS_PLAIN
+    if is_encrypted:
+        nonce = nonce[:_BINDS_CHANNEL_AT] + BINDS_CHANNEL + nonce[_BINDS_CHANNEL_AT + len(BINDS_CHANNEL) :]
+    return replace(mine, nonce=nonce)
 
 
 def _decode_reason(body: bytes) -> str:

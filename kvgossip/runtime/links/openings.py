@@ -1,15 +1,16 @@
 """Opens links, dialled and accepted, so that two nodes that open at once end with exactly one.
 
-**The rule.** The node with the lesser address decides, at the last step of the handshake that the other one
-dialled: it waits a while for its own try to end, and if a link has opened since that handshake began, it
-answers *duplicate*. A dialler that learns whom it has reached, and holds a link to that very process
-already, turns back; so does one of two tries that dialled the same node by two names. A link that opens
-although an older one is held means that the peer knows the older one is dead: it takes its place.
+**The rule.** A dialler that learns whom it has reached, and holds a link to that very process already, turns
+back. Otherwise it sends its proof, and further tries that reach the same node wait for the outcome. The node
+with the lesser address decides, at the last step of the handshake that the other one dialled: if it has sent
+its own proof, it waits a while for that try to end, and if a link has opened since the handshake began, it
+answers *duplicate*. A link that opens although an older one is held means that the peer knows the older one
+is dead: it takes its place.
 
 Why that leaves one: a link is open at the acceptor before it is open at the dialler (it opens with the
-sending of WELCOME). So whoever dials a node that has a link to it learns so in time, and of two handshakes
-that pass each other the lesser node ends one. If its own try takes too long for that, the second link to open
-replaces the first.
+sending of WELCOME). So a try that has not sent its proof yet will find the link and turn back, and of two
+proofs that pass each other the lesser node ends one. If its own try takes too long for that, the second link
+to open replaces the first.
 """
 
 import asyncio
@@ -32,6 +33,8 @@ from kvgossip.runtime.links.handshake import (
     HandshakeError,
     Introduction,
     SameAddressError,
+    decode_hello,
+    encode_hello,
 )
 from kvgossip.runtime.links.link import Link
 from kvgossip.runtime.links.refusal import MET_OVER_INTERNET, same_address
@@ -74,11 +77,13 @@ class Openings:
         self._tls = tls
         self._sign = TlsSign.of(tls)
         self._shuns_internet = shuns_internet
-        self._dialler = PeerDialler(names, tls, shuns_internet=shuns_internet, compression=compression)
+        self._dialler = PeerDialler(
+            names, tls, shuns_internet=shuns_internet, compression=compression, make_hello=self._make_hello
+        )
         self._claims: dict[Address, asyncio.Event] = {}
-        """Our tries to dial a peer, by every name known for it. The event is set when the try has ended."""
-        self._connecting: dict[Address, tuple[float, asyncio.Timeout]] = {}
-        """Our first tries that have no connection yet: when each began, and what cuts it short."""
+        """The peers to which a try of ours has sent its proof. The event is set when that try has ended."""
+        self._connecting: dict[Address, list[asyncio.Timeout]] = {}
+        """For each of our tries that has no WebSocket yet, what cuts it short."""
         self._proven: set[Address] = set()
         """Peers that have proven the secret and wait for our own try to end."""
 
@@ -96,7 +101,7 @@ class Openings:
         Raises ``HandshakeError`` or one of its kinds, ``EndpointError``, ``ClientError``, ``OSError``,
         ``TimeoutError``.
         """
-        claim = self._claims[name] = asyncio.Event()
+        claim = asyncio.Event()
         try:
             async with asyncio.timeout(OPENING_TIMEOUT_S):
                 return await self._dial(name, claim)
@@ -104,15 +109,15 @@ class Openings:
             self._claims = {other: held for other, held in self._claims.items() if held is not claim}
             claim.set()
 
-    def connect_anew(self, name: Address, *, begun_before_s: float) -> None:
-        """Begin a try anew, once, if it still waits for a connection.
+    def count_connecting(self, name: Address) -> int:
+        """How many tries to reach ``name`` still wait for their WebSocket."""
+        return len(self._connecting.get(name, ()))
 
-        The kernel repeats a request that was lost only after a second.
-        """
-        found = self._connecting.get(name)
-        if found is not None and found[0] < begun_before_s:
-            del self._connecting[name]
-            found[1].reschedule(self._loop.time())
+    def stop_connecting(self, name: Address) -> None:
+        """A link to ``name`` is open: end the tries that still wait, with ``DuplicateLinkError``."""
+        for limit in self._connecting.get(name, ()):
+            if not limit.expired():
+                limit.reschedule(self._loop.time())
 
     async def accept(self, sock: PeerSocket) -> Link:
         """Answer the handshake of a connection that came in. Raises as ``dial`` does."""
@@ -143,7 +148,7 @@ class Openings:
             self._check_network(sock, handshake.peer)
             await self._hang_while_cut(handshake.peer.address)
             if not handshake.is_done:
-                await self._claim(handshake.peer, name, claim)
+                await self._claim(handshake.peer, claim)
 
         await self._hang_while_cut(name)
         sock = await self._connect(name)
@@ -152,29 +157,31 @@ class Openings:
 
     async def _connect(self, name: Address) -> PeerSocket:
         limit = asyncio.timeout(None)
+        waiting = self._connecting.setdefault(name, [])
+        waiting.append(limit)
         try:
             async with limit:
-                self._connecting[name] = (self._loop.time(), limit)
                 return await self._dialler.connect(name)
         except TimeoutError:
-            if not limit.expired():
-                raise
+            if limit.expired():
+                raise DuplicateLinkError("a link is open already", peer=name) from None
+            raise
         finally:
-            self._connecting.pop(name, None)
-        return await self._dialler.connect(name)
+            waiting.remove(limit)
+            if not waiting:
+                del self._connecting[name]
 
-    async def _claim(self, theirs: Introduction, name: Address, claim: asyncio.Event) -> None:
+    async def _claim(self, theirs: Introduction, claim: asyncio.Event) -> None:
         """We have learned which peer we are dialling. Turn back if a link to that process is open."""
-        if theirs.address != name:
-            while (other := self._claims.get(theirs.address)) is not None:
-                await other.wait()
-            self._claims[theirs.address] = claim
+        while (other := self._claims.get(theirs.address)) is not None:
+            await other.wait()
         link = self._link_to(theirs.address)
         if link is not None and link.peer.instance == theirs.instance:
             raise DuplicateLinkError("a link is open already", peer=theirs.address)
+        self._claims[theirs.address] = claim
 
     async def _give_way(self, theirs: Introduction, started_s: float) -> None:
-        """If this node decides: wait for its own try to reach that peer, and refuse if a link opened."""
+        """If this node decides: wait for the answer to its own proof, and refuse if a link opened."""
         if self._hello.address > theirs.address:
             return
         self._proven.add(theirs.address)
@@ -202,12 +209,18 @@ class Openings:
         if link is not None and link.replaced == theirs.instance:
             raise SameAddressError(same_address(theirs.address), peer=theirs.address)
 
-    def _new_handshake(self, sock: PeerSocket, *, is_dialler: bool) -> Handshake:
+    def _introduce(self) -> Introduction:
         sign = self._sign.value
-        hello = replace(self._hello, nonce=sign + urandom(NONCE_BYTES - len(sign)))
+        return replace(self._hello, nonce=sign + urandom(NONCE_BYTES - len(sign)))
+
+    def _make_hello(self, is_encrypted: bool) -> bytes:
+        return encode_hello(self._introduce(), is_encrypted=is_encrypted)
+
+    def _new_handshake(self, sock: PeerSocket, *, is_dialler: bool) -> Handshake:
+        has_said_hello = is_dialler and sock.early_hello
         secret = self._secret
         return Handshake(
-            hello,
+            decode_hello(sock.early_hello) if has_said_hello else self._introduce(),
             secret.plain_key,
             is_dialler=is_dialler,
             accepted=[other.plain_key for other in secret.others],

@@ -1,6 +1,7 @@
 """What a transport remembers of one peer, and the budget that all tries to reach peers share."""
 
 from dataclasses import dataclass
+from math import inf
 from random import Random
 
 from kvgossip.model.ids import Address
@@ -12,6 +13,13 @@ RETRY_S = 1.0
 """Time between tries to reach a peer that does not answer, jittered by a quarter."""
 REFUSED_RETRY_S = 5.0
 """Time between tries to reach a peer that refuses: only a person can change that."""
+OVERLAP_S = 2 / 3
+"""Time between tries to reach a peer whose packets vanish. They overlap, and the kernel repeats each SYN
+after a second, so that the end of a partition is noticed within about a third of a second."""
+OVERLAP_PAUSE_S = 0.2
+"""The least time between overlapping tries to any peers. A few suffice: when one is back, all are tried."""
+TRIES_AT_ONCE_MAX = 6
+"""For one peer."""
 CONNECT_ROUND_TRIPS = 4
 CONNECT_S = 0.02
 """A try is taken to hang if it has no connection after this time plus ``CONNECT_ROUND_TRIPS``."""
@@ -29,7 +37,8 @@ DIALS_PER_S_MAX = 64.0
 HALVED_LATE_S = 0.01
 """The lateness at which a node dials at half the rate. Ten times as late, it dials at about a tenth."""
 STARVED_S = 0.1
-"""A node that is later than this dials nobody early: its peers are probably slow, and not cut off."""
+"""A node that waits longer than this for a processor dials nobody early: its peers are probably slow too, and
+not cut off. Lateness from its own work, such as merging, does not count."""
 
 
 @dataclass(slots=True)
@@ -41,7 +50,10 @@ class Peer:
     next_try_s: float
     wanted_until_s: float = 0.0
     link: Link | None = None
-    is_dialling: bool = False
+    try_count: int = 0
+    """Tries that are under way."""
+    tried_s: float = -inf
+    """When the latest try began."""
     waiting_since_s: float | None = None
     """Since when frames have waited for a link, if any do."""
     has_failed: bool = False
@@ -52,6 +64,10 @@ class Peer:
     """Why the last try failed; empty once it was reached."""
     held_tries: int = 0
     """How many tries in a row have failed for this reason."""
+
+    @property
+    def is_dialling(self) -> bool:
+        return self.try_count > 0
 
     def note_failed(self, reason: str, *, is_certain: bool) -> bool:
         """A try has failed. True if the log should have the reason.

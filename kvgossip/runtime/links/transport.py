@@ -2,9 +2,9 @@
 
 Two nodes share one link. A send opens it, and it is kept while it is used. It is found by every address that
 was dialled for it. ``openings.py`` makes sure that exactly one opens. A peer that does not answer is tried
-again and again while it is wanted, once a second, and at once when another such peer is back. Frames wait two
-seconds for a link. After that, frames for the peer are dropped and reported until it is reached. So are
-frames that find no room in a queue. Anti-entropy makes up for both.
+again and again while it is wanted: once a second, in overlapping tries if they hang, and at once when another
+such peer is back. Frames wait two seconds for a link. After that, frames for the peer are dropped and
+reported until it is reached. So are frames that find no room in a queue. Anti-entropy makes up for both.
 
 Everything here runs on one event loop. ``Handlers`` are called from it, never from inside ``send``.
 """
@@ -42,9 +42,12 @@ from kvgossip.runtime.links.openings import Openings
 from kvgossip.runtime.links.peer import (
     CONNECT_ROUND_TRIPS,
     CONNECT_S,
+    OVERLAP_PAUSE_S,
+    OVERLAP_S,
     REFUSED_RETRY_S,
     RETRY_S,
     STARVED_S,
+    TRIES_AT_ONCE_MAX,
     WANTED_S,
     DialBudget,
     Peer,
@@ -54,7 +57,7 @@ from kvgossip.runtime.links.secret_vote import SecretVote
 from kvgossip.runtime.links.send_queue import ByteBudget, SendQueue
 from kvgossip.runtime.links.tls_sign import TlsSign, how_to_encrypt
 from kvgossip.runtime.links.websocket import AcceptedSocket, PeerListener, PeerSocket
-from kvgossip.runtime.measuring.lateness import Lateness
+from kvgossip.runtime.measuring.lateness import Lateness, Starvation
 from kvgossip.security.port_tls import PortTls
 
 PEERS_MAX = 4_096
@@ -157,6 +160,7 @@ class Transport:
         self._tasks: set[asyncio.Task[None]] = set()
         self._bytes = ByteBudget()
         self._lateness = Lateness()
+        self._starvation = Starvation()
         self._budget = DialBudget(self._loop.time(), self._lateness)
         self._openings = Openings(
             *(hello, secret, faults, names, tls),
@@ -173,6 +177,8 @@ class Transport:
         self._tick_count = 0
         self._hurried_s = -RETRY_S
         """When all unreachable peers were last tried at once."""
+        self._overlapped_s = -OVERLAP_PAUSE_S
+        """When the last overlapping try began."""
         self._tick_handle: asyncio.TimerHandle | None = None
         self._link_counters = LinkCounters()
         self._frames_dropped = 0
@@ -317,6 +323,7 @@ class Transport:
         now_s = self._loop.time()
         stall_s = now_s - self._tick_due_s
         self._lateness.note(stall_s)
+        self._starvation.note(stall_s)
         self._tick_count += 1
         peers = list(self._peers.values())
         if self._tick_count % IDLE_LOOKS:
@@ -332,6 +339,7 @@ class Transport:
                 )
             elif peer.is_wanted(now_s):
                 self._dial_if_due(peer, now_s)
+                self._overlap_if_due(peer, now_s)
             elif not peer.is_dialling:
                 del self._peers[peer.address]
                 self._secret_vote.forget(peer.address)
@@ -361,29 +369,51 @@ class Transport:
     # -- dialling
 
     def _dial_if_due(self, peer: Peer, now_s: float) -> None:
-        if self._is_stopping or self._openings.is_underway(peer.address) or not peer.is_due(now_s):
-            return
-        if self._budget.take(now_s):
-            self._dials += 1
-            peer.is_dialling = True
-            self._spawn(self._dial(peer))
+        if peer.is_due(now_s):
+            self._start_try(peer, now_s)
+
+    def _overlap_if_due(self, peer: Peer, now_s: float) -> None:
+        """Start another try beside those that hang, unless this node is starved."""
+        is_due = now_s >= max(peer.tried_s + OVERLAP_S, self._overlapped_s + OVERLAP_PAUSE_S)
+        if is_due and self._hangs(peer) and self._starvation.seconds <= STARVED_S:
+            self._overlapped_s = now_s
+            self._start_try(peer, now_s)
 
     def _try_unreachable(self, round_trip_s: float) -> None:
         """A peer is back, so a cut may have healed: try the others now, unless this node is starved."""
         now_s = self._loop.time()
-        if now_s < self._hurried_s + RETRY_S or self._lateness.seconds > STARVED_S:
+        if now_s < self._hurried_s + RETRY_S or self._starvation.seconds > STARVED_S:
             return
         self._hurried_s = now_s
         hanging_s = now_s - CONNECT_S - CONNECT_ROUND_TRIPS * round_trip_s
         for peer in self._peers.values():
-            is_unreachable = self._answers.of(peer.address).state is SeedState.UNREACHABLE
-            if peer.link is not None or not is_unreachable or not peer.is_wanted(now_s):
+            if not self._is_unreachable(peer) or not peer.is_wanted(now_s):
                 continue
             if not peer.is_dialling:
                 peer.next_try_s = now_s
-                self._dial_if_due(peer, now_s)
-            elif self._budget.take(now_s):
-                self._openings.connect_anew(peer.address, begun_before_s=hanging_s)
+                self._start_try(peer, now_s)
+            elif peer.tried_s < hanging_s and self._hangs(peer):
+                self._start_try(peer, now_s)
+
+    def _is_unreachable(self, peer: Peer) -> bool:
+        """True if its link fell silent or a try has failed, and not because either node refuses."""
+        is_failed = peer.link is None and peer.has_failed
+        return is_failed and self._answers.of(peer.address).state is not SeedState.REFUSED
+
+    def _hangs(self, peer: Peer) -> bool:
+        """True if ``peer`` is unreachable, and none of the tries under way has a WebSocket yet."""
+        return 0 < peer.try_count == self._openings.count_connecting(peer.address) and self._is_unreachable(
+            peer
+        )
+
+    def _start_try(self, peer: Peer, now_s: float) -> None:
+        if self._is_stopping or self._openings.is_underway(peer.address):
+            return
+        if peer.try_count < TRIES_AT_ONCE_MAX and self._budget.take(now_s):
+            self._dials += 1
+            peer.try_count += 1
+            peer.tried_s = now_s
+            self._spawn(self._dial(peer))
 
     async def _dial(self, peer: Peer) -> None:
         """Try once to open a link, and run it."""
@@ -410,7 +440,7 @@ class Transport:
             reason = why_not_reached(error, if_it_runs="" if is_open else MAY_BE_ON_LOOPBACK)
             self._give_up_try(peer, started_s, RETRY_S, "peer-unreachable", reason)
         finally:
-            peer.is_dialling = False
+            peer.try_count -= 1
         if link is not None:
             await self._run(link)
 
@@ -419,7 +449,7 @@ class Transport:
         reached = self._peers.get(advertised) if advertised is not None else None
         if reached is None or reached.link is None:  # it is gone already
             peer.plan_try(self._rng, since_s=started_s, pause_s=RETRY_S)
-        elif reached is not peer:
+        elif reached is not peer and self._peers.get(peer.address) is peer:
             self._add_alias(peer.address, reached)
 
     def _disown(self, peer: Peer) -> None:
@@ -430,8 +460,8 @@ class Transport:
         self._log_event("peer-is-self", peer.address, "the address leads to this node itself")
 
     def _give_up_try(self, peer: Peer, started_s: float, pause_s: float, name: str, reason: str) -> None:
-        if peer.link is not None:
-            return  # meanwhile the peer reached us
+        if peer.link is not None or self._peers.get(peer.address) is not peer:
+            return  # meanwhile the peer reached us, or another try found out whose address this is
         peer.plan_try(self._rng, since_s=started_s, pause_s=pause_s)
         self._fail(peer, name, reason)
 
@@ -500,6 +530,7 @@ class Transport:
             sock.abort()
             reason = f"there is no room: at most {PEERS_MAX:,} peers, so stop nodes that nobody needs"
             raise HandshakeError(reason, peer=theirs.address)
+        self._openings.stop_connecting(theirs.address)
         older = peer.link
         if older is not None:
             older.abort()
@@ -554,6 +585,7 @@ class Transport:
 
     def _add_alias(self, name: Address, peer: Peer) -> None:
         """Let ``name``, by which we dialled, stand for ``peer`` while its link is open."""
+        self._openings.stop_connecting(name)
         dialled = self._peers.pop(name, None)
         if dialled is not None:
             self._frames_dropped += peer.queue.take_over(dialled.queue)

@@ -7,6 +7,9 @@ connections that are still opening only the newest ``OPENINGS_MAX`` are kept.
 WebSocket compression is off, because links compress for themselves (``compression.py``). Each side states its
 mode in a header of the upgrade, which older releases ignore.
 
+The upgrade request also carries the first frame of the handshake in a header, which saves a round trip. The
+response confirms that. An older release does not, and then gets a new HELLO as an ordinary frame.
+
 With a secret or a certificate all of this goes through TLS (``security/port_tls.py``). As long as there may
 be nodes without it, a node dials with TLS first, and then without, and it accepts both.
 """
@@ -16,7 +19,8 @@ import errno
 import logging
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
+from base64 import b64decode, b64encode
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -66,6 +70,8 @@ OPENINGS_MAX = 128
 """Connections of strangers that are held at a time. Each may make us hold one frame."""
 PEER_PATH = "/v1/peer"
 COMPRESSION_HEADER = "Kvgossip-Compression"
+HELLO_HEADER = "Kvgossip-Hello"
+_HELLO_ACCEPTED = "accepted"
 _CUT_UNDER_TLS = (
     "the TLS connection was closed; check that this node's certificate is valid and signed by the peer's"
     " --tls-ca, and that nothing between the nodes breaks TLS"
@@ -113,6 +119,8 @@ class PeerSocket(Protocol):
 
     offered_compression: str
     """The peer's compression mode, as it has stated it; empty if it has stated none."""
+    early_hello: bytes
+    """The dialler's HELLO frame if the acceptor has taken it from the upgrade request; otherwise empty."""
 
     async def receive(self) -> WSMessage: ...
 
@@ -151,6 +159,8 @@ class DialledSocket(ClientWebSocketResponse):
         super().__init__(*given, **named)
         self._answer = next(one for one in given if isinstance(one, ClientResponse))
         self.offered_compression = self._answer.headers.get(COMPRESSION_HEADER, "")
+        is_accepted = self._answer.headers.get(HELLO_HEADER) == _HELLO_ACCEPTED
+        self.early_hello = _read_hello(self._answer.request_info.headers) if is_accepted else b""
         connection = self._answer.connection
         self.transport = None if connection is None else connection.transport
         """None if the connection was lost at once."""
@@ -178,6 +188,9 @@ class AcceptedSocket(web.WebSocketResponse):
         )
         self.request = request
         self.offered_compression = request.headers.get(COMPRESSION_HEADER, "")
+        self.early_hello = _read_hello(request.headers)
+        if self.early_hello:
+            self.headers[HELLO_HEADER] = _HELLO_ACCEPTED
 
     def abort(self) -> None:
         if self.request.transport is not None:
@@ -266,7 +279,10 @@ class PeerDialler:
         *,
         shuns_internet: bool = False,
         compression: Compression = Compression.NEVER,
+        make_hello: Callable[[bool], bytes] | None = None,
     ) -> None:
+        """``make_hello`` returns a HELLO frame with a new nonce. It is told whether TLS will be used."""
+        self._make_hello = make_hello
         self._tls = tls
         self._compression = compression
         redirects = TraceConfig()
@@ -296,11 +312,14 @@ class PeerDialler:
             return await self._connect(endpoint, None)
 
     async def _connect(self, endpoint: Endpoint, context: ssl.SSLContext | None) -> PeerSocket:
+        headers = {COMPRESSION_HEADER: self._compression.value}
+        if self._make_hello is not None:
+            headers[HELLO_HEADER] = b64encode(self._make_hello(context is not None)).decode()
         try:
             sock = await self._session.ws_connect(
                 f"{'http' if context is None else 'https'}://{endpoint}{PEER_PATH}",
                 ssl=context or True,
-                headers={COMPRESSION_HEADER: self._compression.value},
+                headers=headers,
                 timeout=ClientWSTimeout(ws_close=CLOSE_TIMEOUT_S),
                 autoping=False,
                 compress=0,
@@ -433,6 +452,14 @@ class PeerListener:
         timer = self._opening.pop(connection, None)
         if timer is not None:
             timer.cancel()
+
+
+def _read_hello(headers: Mapping[str, str]) -> bytes:
+    """The frame in the headers of an upgrade request. Empty if there is none, or if it is not Base64."""
+    try:
+        return b64decode(headers.get(HELLO_HEADER, ""), validate=True)
+    except ValueError:
+        return b""
 
 
 def _why_no_tls(error: ClientSSLError) -> str:

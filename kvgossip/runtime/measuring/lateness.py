@@ -4,6 +4,8 @@ A node on a starved machine must not do more work because it is late. Nor may it
 that of its peers, for their absence.
 """
 
+from time import process_time
+
 KEPT = 0.9
 """The share of an old lateness that is left at the next check."""
 
@@ -17,3 +19,15 @@ class Lateness:
     def note(self, late_s: float) -> None:
         """Something was done ``late_s`` after it was due."""
         self.seconds = max(late_s, KEPT * self.seconds)
+
+
+class Starvation(Lateness):
+    """The part of recent lateness that this process's own work does not explain."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._worked_s = process_time()
+
+    def note(self, late_s: float) -> None:
+        before_s, self._worked_s = self._worked_s, process_time()
+        super().note(late_s - (self._worked_s - before_s))

@@ -8,6 +8,7 @@ import pytest
 
 from kvgossip.runtime.links import openings as openings_module
 from kvgossip.runtime.links import peer as peer_module
+from kvgossip.runtime.links.openings import Openings
 from kvgossip.runtime.links.websocket import AcceptedSocket, DialledSocket
 from kvgossip.runtime.loop import run
 from tests.runtime.peers import Peer, hang_dials, run_with_two, until
@@ -60,6 +61,8 @@ def test_a_link_needs_the_same_certificate_on_both_sides(
     shown, seen = b"1" * 32, (b"2" if is_tapped else b"1") * 32
     monkeypatch.setattr(AcceptedSocket, "certificate_hash", property(lambda sock: shown))
     monkeypatch.setattr(DialledSocket, "certificate_hash", property(lambda sock: seen))
+    make_hello = Openings._make_hello
+    monkeypatch.setattr(Openings, "_make_hello", lambda openings, is_encrypted: make_hello(openings, True))
 
     async def main(one: Peer, two: Peer) -> None:
         one.send(two, b"there")
@@ -90,9 +93,10 @@ def test_a_restarted_peer_takes_the_place_of_its_old_link() -> None:
 def test_who_reaches_us_while_our_own_try_hangs_does_not_wait_for_its_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The lesser address waits for its own try, but not for longer than the other's frames wait."""
+    """The lesser address waits only for a try that has sent its proof. The other one is ended."""
     assert openings_module.OWN_TRY_WAIT_S < peer_module.FRAMES_WAIT_S
-    monkeypatch.setattr(openings_module, "OWN_TRY_WAIT_S", 0.5)
+    monkeypatch.setattr(openings_module, "OWN_TRY_WAIT_S", 60.0)
+    monkeypatch.setattr(openings_module, "OPENING_TIMEOUT_S", 60.0)
 
     async def main(one: Peer, two: Peer) -> None:
         lesser, greater = sorted((one, two), key=lambda peer: peer.address)
@@ -101,6 +105,7 @@ def test_who_reaches_us_while_our_own_try_hangs_does_not_wait_for_its_end(
         assert lesser.transport.counters()["dials"] == 1
         greater.send(lesser, b"up")
         await until(lambda: lesser.frames == [b"up"] and greater.frames == [b"down"])
+        await until(lambda: not lesser.transport._peers[greater.address].is_dialling)
         assert not lesser.failed
         assert not greater.failed
 

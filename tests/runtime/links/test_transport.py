@@ -278,6 +278,7 @@ def test_when_one_peer_is_back_the_others_are_tried_at_once(
     monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
     monkeypatch.setattr(transport_module, "RETRY_S", 60.0)
+    monkeypatch.setattr(transport_module, "OVERLAP_S", 60.0)
     monkeypatch.setattr(transport_module, "STARVED_S", 60.0)
     monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.3)
     monkeypatch.setattr(peer_module, "FRAMES_WAIT_LATE", 0)
