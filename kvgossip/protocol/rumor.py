@@ -21,10 +21,15 @@ A peer that let two pushes in a row time out is left out until any frame comes f
 exchange, which brings it what it missed. Direct mail is kept for it until it is down, because only the origin
 sends it.
 
+On a slow link, a push is not repeated while it may still be queued, or while the peer fetches what it offers
+(``protocol/backlog.py``). An empty push follows it as a probe, and shows that it was lost if the peer answers
+the probe first. Offers of a chunk or more have pushes of their own, so that other rumors overtake them.
+
 "Was it news" is an input (the answer message); whether a version is news here is the replica's business.
 
 Invariants: at most ``rumors_hot_max`` versions are hot; the oldest is dropped first, and ``take_dropped``
-says so. At most ``PUSHES_MAX`` pushes to one peer are unanswered, and a version is in at most one of them.
+says so. At most ``PUSHES_MAX`` pushes to one peer are unanswered, besides ``LARGE_PUSHES_MAX`` with large
+offers, and a version is in at most one of them.
 """
 
 from collections import OrderedDict, deque
@@ -33,18 +38,21 @@ from dataclasses import dataclass, field
 from itertools import islice
 from random import Random
 
-from kvgossip.config import RumorDirection, RumorTargets, Tuning
+from kvgossip.config import CHUNK_BYTES, RumorDirection, RumorTargets, Tuning
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import encode_clock
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.trail import NO_TRAIL, Trail
+from kvgossip.protocol.backlog import PushTimer
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.zones import choose_by_zone
 from kvgossip.wire.messages import Carried, Offer, Overtaken, RumorAnswer, RumorPull, RumorPush
 
 PUSHES_MAX = 2
 """Unanswered pushes to one peer."""
+LARGE_PUSHES_MAX = 4
+"""Further ones that offer entries of a chunk or more. They are answered only after their transfers."""
 OVERTAKEN_BYTES = 28
 """About what an overtaken write takes in a push."""
 TIMEOUTS_MAX = 2
@@ -76,7 +84,11 @@ class _Push:
 
     to: Address
     rumors: list[Rumor]
-    deadline_ms: int
+    timer: PushTimer
+    offered: dict[Key, Rumor]
+    """Those of ``rumors`` that the peer has to fetch."""
+    is_large: bool
+    is_being_fetched: bool = False
 
 
 @dataclass(slots=True)
@@ -84,7 +96,10 @@ class _Contact:
     """What is on its way to one address."""
 
     queue: deque[Rumor] = field(default_factory=deque)
+    large_queue: deque[tuple[Rumor, Offer]] = field(default_factory=deque)
     pushes: int = 0
+    large_pushes: int = 0
+    last_probe: int = 0
     timeouts: int = 0
 
 
@@ -111,6 +126,9 @@ class RumorMonger:
         self._targets: Sequence[Address] = ()
         self._near: Sequence[Address] = ()
         self._far: Sequence[Address] = ()
+        self.serial_peers: Collection[Address] = ()
+        """Peers that are offered one large entry at a time: up to release 0.3.0, a node that fetches several
+        over a slow link lets them time out behind each other."""
         self.was_dropped = False
         """True if a version was dropped for want of room since the last ``take_dropped``."""
         self.sent_count = 0
@@ -133,6 +151,10 @@ class RumorMonger:
 
     def is_hot(self, key: Key) -> bool:
         return key in self._hot
+
+    def is_offering(self, address: Address) -> bool:
+        """True while ``address`` is fetching a large entry that this node has offered."""
+        return any(p.to == address and p.is_large and p.is_being_fetched for p in self._pushes.values())
 
     # -- inputs
 
@@ -221,6 +243,8 @@ class RumorMonger:
     def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
         """Feedback on a push. Ignored if it is late, doubled or of another length than the push."""
         push = self._pushes.get(answer.sequence)
+        if push is None and not answer.was_news:
+            self._handle_probed(sender, answer.sequence, now_ms)
         if push is None or push.to != sender or len(push.rumors) != len(answer.was_news):
             return
         self._end_push(answer.sequence, push)
@@ -235,6 +259,16 @@ class RumorMonger:
             elif not rumor.is_scheduled:
                 self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
         self._flush_peer(sender, now_ms)
+
+    def handle_fetching(self, sender: Address, key: Key, now_ms: int) -> None:
+        """``sender`` has asked for a chunk of ``key``. What was offered after it is waiting for its turn."""
+        pushes = [(s, push) for s, push in self._pushes.items() if push.to == sender and push.offered]
+        first = min((sequence for sequence, push in pushes if key in push.offered), default=None)
+        for sequence, push in pushes:
+            if first is not None and sequence >= first:
+                push.is_being_fetched = True
+                push.timer.restart(now_ms)
+                self._pushes[sequence] = self._pushes.pop(sequence)
 
     def handle_pull(self, sender: Address, now_ms: int) -> None:
         """``sender`` asks for news: push it the hot versions that it may lack."""
@@ -264,8 +298,8 @@ class RumorMonger:
             self._give_back(sequence, push, now_ms)
 
     def handle_timer(self, now_ms: int) -> None:
-        for sequence, push in [(s, p) for s, p in self._pushes.items() if p.deadline_ms <= now_ms]:
-            self._give_back(sequence, push, now_ms)
+        for sequence, push in [(s, p) for s, p in self._pushes.items() if p.timer.deadline_ms <= now_ms]:
+            self._time_out(sequence, push, now_ms)
         if self._due and self._due[0][0] <= now_ms:
             for _ in range(len(self._due)):
                 self._take_turn(self._due, now_ms)
@@ -283,15 +317,17 @@ class RumorMonger:
         if self._pulls:
             deadlines.append(self._next_pull_ms)
         if self._pushes:
-            # Pushes are in order of time, so the first has the earliest deadline.
-            deadlines.append(next(iter(self._pushes.values())).deadline_ms)
+            # Pushes are in the order of their deadlines.
+            deadlines.append(next(iter(self._pushes.values())).timer.deadline_ms)
         return min(deadlines, default=None)
 
     def check_invariants(self) -> None:
         assert len(self._hot) <= self._tuning.rumors_hot_max
         assert all(key == rumor.key for key, rumor in self._hot.items())
         for address, peer in self._peers.items():
-            assert peer.pushes == sum(push.to == address for push in self._pushes.values()) <= PUSHES_MAX
+            are_large = [push.is_large for push in self._pushes.values() if push.to == address]
+            assert peer.pushes == are_large.count(False) <= PUSHES_MAX
+            assert peer.large_pushes == are_large.count(True) <= LARGE_PUSHES_MAX
         for rumor in self._hot.values():
             is_moved = rumor.is_scheduled or rumor.waiting or self._pulls or self._is_kept(rumor)
             assert is_moved, "a hot rumor that nothing will move again"
@@ -395,8 +431,14 @@ class RumorMonger:
 
     def _flush_peer(self, address: Address, now_ms: int) -> None:
         peer = self._peers.get(address)
-        while peer is not None and peer.queue and peer.pushes < PUSHES_MAX:
+        if peer is None:
+            return
+        while peer.queue and peer.pushes < PUSHES_MAX:
             self._push(address, peer, now_ms)
+        while peer.large_queue and peer.large_pushes < (
+            1 if address in self.serial_peers else LARGE_PUSHES_MAX
+        ):
+            self._push_large(address, peer, now_ms)
 
     def _push(self, address: Address, peer: _Contact, now_ms: int) -> None:
         """Send one batch of entries and offers, up to the limits.
@@ -417,6 +459,9 @@ class RumorMonger:
                 peer.queue.popleft()
                 self._skip(rumor, address, now_ms)
                 continue
+            if isinstance(item, Offer) and item.size >= CHUNK_BYTES:
+                self._queue_large(peer, peer.queue.popleft(), item)
+                continue
             size += item.size if isinstance(item, Offer) else len(item.key) + len(item.data)
             size += OVERTAKEN_BYTES * len(rumor.trail.overtaken)
             if count and size > 2 * self._tuning.batch_bytes_max:
@@ -427,14 +472,49 @@ class RumorMonger:
                 offers.append((rumor, item))
             else:
                 entries.append((rumor, item))
-        if not count:
-            return
+        if count:
+            peer.pushes += 1
+            self._send(address, entries, offers, now_ms, is_large=False)
+
+    def _queue_large(self, peer: _Contact, rumor: Rumor, offer: Offer) -> None:
+        """Queue an offer. Those of versions that are no longer hot must not pile up behind a slow transfer."""
+        if len(peer.large_queue) >= 2 * len(self._hot):
+            peer.large_queue = deque(
+                pair for pair in peer.large_queue if self._hot.get(pair[0].key) is pair[0]
+            )
+        peer.large_queue.append((rumor, offer))
+
+    def _push_large(self, address: Address, peer: _Contact, now_ms: int) -> None:
+        """Offer the next large entries, up to the size of a batch."""
+        offers: list[tuple[Rumor, Offer]] = []
+        size = 0
+        while peer.large_queue and size < self._tuning.batch_bytes_max:
+            rumor, offer = peer.large_queue.popleft()
+            if self._hot.get(rumor.key) is not rumor or (address in rumor.knows and self._is_informed):
+                self._skip(rumor, address, now_ms)
+            else:
+                offers.append((rumor, offer))
+                size += offer.size
+        if offers:
+            peer.large_pushes += 1
+            self._send(address, [], offers, now_ms, is_large=True)
+
+    def _send(
+        self,
+        address: Address,
+        entries: list[tuple[Rumor, Carried]],
+        offers: list[tuple[Rumor, Offer]],
+        now_ms: int,
+        *,
+        is_large: bool,
+    ) -> None:
         sequence = self._next_sequence
         self._next_sequence += 1
         rumors = [rumor for rumor, _ in (*entries, *offers)]  # in the order of the answer
-        self._pushes[sequence] = _Push(address, rumors, now_ms + self._tuning.rumor_timeout_ms)
-        peer.pushes += 1
-        self.sent_count += count
+        timer = PushTimer(address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
+        timer.restart(now_ms)
+        self._pushes[sequence] = _Push(address, rumors, timer, {r.key: r for r, _ in offers}, is_large)
+        self.sent_count += len(rumors)
         carried, offered = tuple(item for _, item in entries), tuple(item for _, item in offers)
         overtaken = encode_overtaken(enumerate(rumor.trail.overtaken for rumor in rumors))
         self._outbox.send(address, RumorPush(sequence, carried, offered, overtaken))
@@ -448,8 +528,35 @@ class RumorMonger:
     def _end_push(self, sequence: int, push: _Push) -> None:
         del self._pushes[sequence]
         peer = self._peers.get(push.to)
-        if peer is not None:
+        if peer is not None and push.is_large:
+            peer.large_pushes -= 1
+        elif peer is not None:
             peer.pushes -= 1
+
+    def _time_out(self, sequence: int, push: _Push, now_ms: int) -> None:
+        """Give a push up, unless it may still be queued or its entries are being fetched.
+
+        The offer of an overwritten version is usually not answered, because its transfer ends early.
+        """
+        is_current = all(self._hot.get(key) is rumor for key, rumor in push.offered.items())
+        if not (is_current and push.timer.extend(now_ms)):
+            self._give_back(sequence, push, now_ms)
+            return
+        self._pushes[sequence] = self._pushes.pop(sequence)
+        if not push.is_being_fetched:
+            self._peers[push.to].last_probe = self._next_sequence
+            self._outbox.send(push.to, RumorPush(self._next_sequence, (), ()))
+            self._next_sequence += 1
+
+    def _handle_probed(self, sender: Address, probe: int, now_ms: int) -> None:
+        """A probe was answered, so the unanswered pushes before it are lost."""
+        peer = self._peers.get(sender)
+        if peer is None or probe > peer.last_probe:
+            return
+        for sequence, push in list(self._pushes.items()):
+            if push.to == sender and sequence < probe and not push.is_being_fetched:
+                self._give_back(sequence, push, now_ms)
+        self._flush_peer(sender, now_ms)
 
     def _give_back(self, sequence: int, push: _Push, now_ms: int) -> None:
         """A push was not answered: treat it as if it had not been sent."""
@@ -458,8 +565,7 @@ class RumorMonger:
         if peer is not None:
             peer.timeouts += 1
             if peer.timeouts >= TIMEOUTS_MAX:
-                while peer.queue:
-                    self._skip(peer.queue.popleft(), push.to, now_ms)
+                self._skip_queued(peer, push.to, now_ms)
         for rumor in push.rumors:
             self._skip(rumor, push.to, now_ms)
 
@@ -467,9 +573,13 @@ class RumorMonger:
         """A peer is no longer live: nothing waits for it."""
         for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == address]:
             self._give_back(sequence, push, 0)
-        peer = self._peers.pop(address)
+        self._skip_queued(self._peers.pop(address), address, 0)
+
+    def _skip_queued(self, peer: _Contact, address: Address, now_ms: int) -> None:
         while peer.queue:
-            self._skip(peer.queue.popleft(), address, 0)
+            self._skip(peer.queue.popleft(), address, now_ms)
+        while peer.large_queue:
+            self._skip(peer.large_queue.popleft()[0], address, now_ms)
 
 
 def encode_overtaken(by_place: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[Overtaken, ...]:

@@ -30,6 +30,11 @@ class Window:
     def is_distant(self) -> bool:
         return self._least_ms is not None and self._least_ms >= DISTANT_MS
 
+    @property
+    def is_near(self) -> bool:
+        """False if the peer is distant, and before its first response."""
+        return self._least_ms is not None and self._least_ms < DISTANT_MS
+
     def handle_response(self, size: int, *, delay_ms: int, in_flight: int) -> None:
         """``size`` bytes of ``in_flight`` have been delivered, ``delay_ms`` after their only request."""
         self.delay_ms = delay_ms

@@ -52,6 +52,10 @@ GATHER_MS = 20
 """While a push is unanswered, further writes gather for this long, unless they fill a batch."""
 WAIT_ROUND_TRIPS = 4
 """Peers are asked to wait for the word that all have a write for this many round trips to the slowest one."""
+SLOW_MS = 500
+"""A peer whose answers take this long is on a slow link, however near it is."""
+BURST_MS_MAX = 60_000
+"""A burst of writes postpones anti-entropy with a slow peer for at most this long."""
 TELL_PARTS = 5
 """That all have a write waits for the next push, for one part in this many of ``rumor_interval_ms``."""
 
@@ -96,6 +100,8 @@ class _Reader:
     round_trip_ms: int = 0
     """How long its answers have taken lately. A slow one counts at once, quick ones little by little."""
     timeouts: int = 0
+    behind_since_ms: int | None = None
+    """When it fell behind by more than a batch; None once it has nearly caught up."""
     again_ms: int = 0
     """No push goes to it before this time."""
 
@@ -165,6 +171,18 @@ class WriteLog:
     def is_healing(self, now_ms: int) -> bool:
         """True while some peer gets much that it has missed."""
         return any(now_ms < reader.missed.busy_until_ms for reader in self._readers.values())
+
+    def is_delivering(self, address: Address, lacked_count: int, now_ms: int) -> bool:
+        """True while a burst of writes is on its way to a slow peer, which anti-entropy would send again.
+
+        False if the peer lacks more entries than that, as one does that has just joined.
+        """
+        reader = self._readers.get(address)
+        if reader is None or reader.behind_since_ms is None or reader.timeouts or not reader.pushes:
+            return False
+        is_slow = not reader.window.is_near or reader.round_trip_ms >= SLOW_MS
+        is_recent = now_ms < reader.behind_since_ms + BURST_MS_MAX
+        return is_slow and is_recent and lacked_count <= self._end - reader.answered
 
     # -- inputs
 
@@ -327,6 +345,10 @@ class WriteLog:
     def _send(self, reader: _Reader, now_ms: int) -> None:
         """Send a peer as much as it may have unanswered."""
         rows_max = self._tuning.batch_rows_max
+        if self._end - reader.answered <= self._tuning.hot_after_exchange_max:
+            reader.behind_since_ms = None
+        elif reader.behind_since_ms is None and self._end - reader.answered > rows_max:
+            reader.behind_since_ms = now_ms
         while reader.sent < self._end and reader.has_room and not reader.is_silent:
             ready_ms = reader.again_ms
             if reader.pushes and self._end - reader.sent < rows_max:

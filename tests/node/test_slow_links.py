@@ -51,6 +51,12 @@ def test_large_values_cross_a_narrow_link_once_and_small_writes_overtake_them(is
     assert not [event for event in two.events if event.name == "transfer-failed"]
 
 
+def test_large_values_fill_a_fast_link_with_a_long_round_trip() -> None:
+    one, two = hands = cluster()
+    write(one, 10, bytes(1_000_000))
+    SlowLinks(hands, mbit=100).run_until(lambda: entry_count(two) == 10, 2_500)
+
+
 def test_a_transfer_that_fails_is_logged_and_resumes_where_it_stopped() -> None:
     one, two = hands = cluster()
     write(one, 1, bytes(1_000_000))
@@ -76,6 +82,15 @@ def test_a_backlog_crosses_a_narrow_link_once(mbit: float, writer_count: int) ->
     links.run_until(lambda: len(roots(hands)) == 1, 60_000)
     links.run(3_000)
     assert 2_000 <= links.entries[hands[-1].address] <= COPIES_MAX * 2_000
+
+
+def test_a_burst_of_writes_crosses_a_narrow_link_once() -> None:
+    one, two = hands = cluster(tuning=with_tuning(exchange_interval_ms=2_000))
+    write(one, 3_000)
+    links = SlowLinks(hands, mbit=1)
+    links.run_until(lambda: entry_count(two) == 3_000, 20_000)
+    links.run(5_000)
+    assert links.entries[two.address] <= COPIES_MAX * 3_000
 
 
 @pytest.mark.parametrize("is_healing", [False, True], ids=["burst", "backlog"])

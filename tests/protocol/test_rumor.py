@@ -8,7 +8,7 @@ from kvgossip.config import RumorTargets, Tuning
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, Key, ReplicaId
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.rumor import PUSHES_MAX, TIMEOUTS_MAX, RumorMonger
+from kvgossip.protocol.rumor import LARGE_PUSHES_MAX, PUSHES_MAX, TIMEOUTS_MAX, RumorMonger
 from kvgossip.wire.messages import Carried, Offer, RumorAnswer, RumorPush
 from tests.protocol.stores import kv
 from tests.protocol.stores import with_tuning as with_any_tuning
@@ -490,17 +490,49 @@ def test_small_offers_share_a_push_with_entries_and_are_answered_behind_them() -
     assert hand.monger.useful_count == 2
 
 
-def test_a_large_offer_travels_alone() -> None:
-    """Its answer takes a transfer, for which the others must not wait."""
+def test_large_offers_travel_alone_and_other_rumors_overtake_them() -> None:
+    """Their answers take a transfer, for which the others must not wait."""
+    hand, large = Hand(A), [f"large{number}" for number in range(LARGE_PUSHES_MAX + 1)]
+    hand.large = set(map(kv, large))
+    hand.hot("a", *large, "b")
+    small, *offers = (push for _, push in hand.timer(5))
+    assert (keys_of(small), small.offers) == ([kv("a"), kv("b")], ())
+    assert list(map(keys_of, offers)) == [[kv(name)] for name in large[:-1]]
+    hand.answer(A, offers[0].sequence, NEWS, 6)
+    assert [keys_of(push) for _, push in hand.pushes()] == [[kv(large[-1])]]
+
+
+def test_a_peer_of_an_earlier_release_is_offered_one_large_entry_at_a_time() -> None:
+    hand = Hand(A, B)
+    hand.monger.serial_peers = {A}
+    hand.large = {kv("x"), kv("y")}
+    hand.hot("x", "y")
+    assert sorted(to for to, _ in hand.timer(5)) == [A, B, B]
+
+
+def test_offers_do_not_time_out_while_the_peer_fetches_the_first_of_them() -> None:
     hand = Hand(A)
-    hand.large = {kv("large")}
-    hand.hot("a", "large", "b")
-    first, second = (push for _, push in hand.timer(5))
-    assert (keys_of(first), first.offers) == ([kv("a")], ())
-    assert (keys_of(second), second.entries) == ([kv("large")], ())
-    hand.answer(A, second.sequence, NEWS, 6)
-    [(_, third)] = hand.pushes()
-    assert keys_of(third) == [kv("b")]
+    hand.large = {kv("x"), kv("y")}
+    hand.hot("x", "y")
+    assert len(hand.timer(5)) == 2
+    for now_ms in range(500, 60_000, 2_000):
+        hand.monger.handle_fetching(A, kv("x"), now_ms)
+        hand.outbox.backlog.note_frame(A, 64 << 10, now_ms)
+        assert hand.timer(now_ms + 1_000) == []
+    assert hand.monger.is_offering(A)
+    hand.monger.handle_timer(80_000)
+    assert not hand.monger.is_offering(A)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_on_a_busy_link_a_push_is_repeated_only_if_a_probe_overtakes_it(is_lost: bool) -> None:
+    hand = Hand(A)
+    hand.outbox.backlog.note_frame(A, 200_000, 0)
+    hand.hot("x")
+    sent, probes = hand.timer(5), hand.timer(1_005)
+    assert [keys_of(push) for _, push in probes] == [[]]
+    hand.answer_all(probes if is_lost else sent + probes, NEWS, 1_500)
+    assert [keys_of(push) for _, push in hand.timer(1_600)] == [[kv("x")]] * is_lost
 
 
 def test_what_became_known_while_it_was_queued_is_not_sent() -> None:

@@ -8,7 +8,14 @@ from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.protocol.missed import MISSED_SEQUENCES
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.write_log import GATHER_MS, LOG_SEQUENCES, WAIT_ROUND_TRIPS, LogPeer, WriteLog
+from kvgossip.protocol.write_log import (
+    BURST_MS_MAX,
+    GATHER_MS,
+    LOG_SEQUENCES,
+    WAIT_ROUND_TRIPS,
+    LogPeer,
+    WriteLog,
+)
 from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
 from tests.protocol.stores import kv, with_tuning
 
@@ -303,3 +310,12 @@ def test_on_a_busy_link_a_push_is_repeated_only_if_a_probe_overtakes_it(
     probes = hand.timer(1_002) + hand.timer(2_002)
     assert shown(probes) == ["a:", "a:"]
     assert shown(hand.answer(probes if is_lost else sent + probes, 2_500) + hand.timer(2_500)) == again
+
+
+def test_a_burst_postpones_anti_entropy_with_a_slow_peer_for_a_limited_time() -> None:
+    hand = Hand(A, B, batch_rows_max=2, hot_after_exchange_max=1)
+    hand.answer([sent for sent in hand.send("uvwxyz") if sent[0] == B.address][:1], 3)
+    assert hand.log.is_delivering(A.address, 6, 3)
+    assert not hand.log.is_delivering(B.address, 4, 3), "it is near"
+    assert not hand.log.is_delivering(A.address, 7, 3), "it lacks more than the log has for it"
+    assert not hand.log.is_delivering(A.address, 6, 2 + BURST_MS_MAX)
