@@ -48,6 +48,8 @@ HANDOVER_SINCE = 6
 """Who tells this or more answers a node that leaves, and asks which writes it holds."""
 BACKLOG_SINCE = 6
 """A node with at least this feature level postpones anti-entropy while a peer announces more of a backlog."""
+GATEWAYS_SINCE = 6
+"""Nodes that advertise at least this number replicate between zones through gateways."""
 FRAME_BYTES_MAX = 1 << 20
 """The largest frame between nodes. A batch, including its last entry, may fill half of a frame, which leaves
 room for the framing."""
@@ -455,9 +457,11 @@ class Tuning:
     """
 
     cross_zone_share: float = 0.2
-    """The fraction of peer choices that go to another zone. It must be above 0 and at most 1.
+    """The fraction of probes, membership messages and periodic anti-entropy rounds that go to another zone.
+    It must be above 0 and at most 1. New writes are not affected: each is sent once to every other zone.
 
-    Raise it so that updates cross between zones sooner, at the cost of more cross-zone traffic.
+    Raise it so that failures in other zones are noticed sooner and missed writes are repaired sooner, at the
+    cost of more cross-zone messages.
     """
 
     forget_after_ms: int = 7 * 24 * 3_600_000

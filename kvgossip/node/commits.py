@@ -128,7 +128,7 @@ class Commits:
                 case FetchOrigin() as origin:
                     becomes_hot = self._exchanges.end_fetch(job, origin, now_ms)
                 case GiveOrigin() as origin:
-                    becomes_hot = self._exchanges.end_give(job, origin)
+                    becomes_hot = self._exchanges.end_give(job, origin, now_ms)
         except CorruptRowError as error:  # it breaks this exchange; others wait for this batch, too
             self._journal.log_corrupt_row(error, peer=job.sender)
         if becomes_hot:

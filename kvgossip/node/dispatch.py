@@ -62,6 +62,7 @@ class Dispatch:
             return
         self._end_silence(sender, now_ms)
         self._exchanges.handle_heard(sender, now_ms)
+        self._exchanges.zones.observe(sender, message, now_ms)
         self._peers.handle_heard(sender, now_ms)
         if news is not None:
             self._peers.receive(sender, news, now)
@@ -88,6 +89,7 @@ class Dispatch:
             case m.RumorPull():
                 self._rumors.handle_pull(sender, now_ms)
             case m.ChunkAsk():
+                self._spreading.handle_fetching(sender, now_ms)
                 self._machines.chunks.answer(sender, message, self._machines.store.get, now_ms)
             case m.Chunk():
                 self._machines.lag.note_chunk(message, now_ms)
@@ -104,6 +106,8 @@ class Dispatch:
                 self._machines.leaving.handle_ask(sender)
             case m.HandoverTold():
                 self._machines.leaving.handle_told(sender, message)
+            case m.GatewayAsk() | m.GatewayAnswer():
+                self._exchanges.zones.receive(sender, message, now_ms)
             case m.WriterAsk():
                 self._machines.proof.handle_ask(sender, message)
             case m.WriterAnswer():

@@ -23,6 +23,8 @@ from kvgossip.protocol.exchanges.answers import ExchangeAnswers
 from kvgossip.protocol.exchanges.anti_entropy import AntiEntropy, HandleEqual
 from kvgossip.protocol.exchanges.exchange import Exchange, Snapshot
 from kvgossip.protocol.exchanges.withholding import IsFull
+from kvgossip.protocol.gateways.router import ZoneRouter
+from kvgossip.protocol.gateways.zone_map import ZoneMember
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.base import Store
 from kvgossip.wire import messages as m
@@ -49,6 +51,7 @@ class Exchanges:
         handle_equal: HandleEqual,
         admission: Admission,
         me: Address,
+        read_me: Callable[[], ZoneMember],
         load: ReadRows,
         tuning: Tuning,
         rng: Random,
@@ -73,7 +76,10 @@ class Exchanges:
         self._answers = ExchangeAnswers(
             store=store, load=load, read_clock=self._read_clock, tuning=tuning, outbox=outbox, is_full=is_full
         )
-        self.schedule = AntiEntropy(tuning, rng, self._begin, self._is_busy, handle_equal, now_ms)
+        self.zones: ZoneRouter = ZoneRouter(
+            tuning, rng, outbox, read_me, lambda peer, at_ms: self.schedule.want_at(peer, at_ms)
+        )
+        self.schedule = AntiEntropy(tuning, rng, self._begin, self._is_busy, handle_equal, now_ms, self.zones)
         self.peer_clocks = self.schedule.peer_clocks
 
     def move(self, me: Address) -> None:
@@ -100,13 +106,17 @@ class Exchanges:
         self._follow_frontier()
         match message:
             case m.ExchangeOpen():
-                if not self._may_compare(sender, message, now.monotonic_ms):
+                root = self._store.tree.root
+                is_equal = (root.sum, root.row_count) == (message.root, message.row_count)
+                is_routed = is_equal or self.zones.may_accept(sender, now.monotonic_ms)
+                if not (is_routed and self._may_compare(sender, message, now.monotonic_ms)):
                     self._outbox.send(sender, m.ExchangeOver(message.session, is_busy=True))
                     return
                 self._store.tree.expect(message.row_count)
-                root = self._store.tree.root
-                if (root.sum, root.row_count) == (message.root, message.row_count):
+                if is_equal:
                     self.schedule.note_equal(sender, now.monotonic_ms)
+                else:
+                    self.zones.handle_difference(sender, now.monotonic_ms)
                 if message.clock_hash == self._staging.committed_clock_hash:
                     self.peer_clocks.note(sender, self._staging.committed_clock, now.monotonic_ms)
                 may_receive = self._may_receive_from(sender)
@@ -118,7 +128,10 @@ class Exchanges:
                 if exchange is not None:
                     self._store.tree.expect(message.row_count)
                     is_receiving = self._answers.is_receiving(now.monotonic_ms)
-                    exchange.handle_opened(message, now.monotonic_ms, may_bring=not is_receiving)
+                    may_bring = not is_receiving and self.zones.may_continue(sender, now.monotonic_ms)
+                    exchange.handle_opened(message, now.monotonic_ms, may_bring=may_bring)
+                    if exchange.may_bring:
+                        self.zones.handle_difference(sender, now.monotonic_ms)
             case m.ExchangeOver():
                 exchange = self._current(sender, message.session)
                 if exchange is not None:
@@ -159,14 +172,15 @@ class Exchanges:
     def handle_timer(self, now: Now) -> None:
         self._answers.handle_timer(now.monotonic_ms)
         if not self._admission.is_closed:
+            self.zones.handle_timer(now.monotonic_ms)
             self.schedule.handle_timer(now.monotonic_ms)
 
     def next_deadline_ms(self) -> int | None:
         answers_ms = self._answers.next_deadline_ms()
         if self._admission.is_closed:
             return answers_ms
-        next_ms = self.schedule.next_deadline_ms()
-        return next_ms if answers_ms is None else min(next_ms, answers_ms)
+        deadlines = (answers_ms, self.zones.next_deadline_ms(), self.schedule.next_deadline_ms())
+        return min([deadline_ms for deadline_ms in deadlines if deadline_ms is not None])
 
     def check_invariants(self) -> None:
         self._answers.check_invariants()
@@ -177,7 +191,7 @@ class Exchanges:
         """What our exchange fetched is durable. True if it brought little enough to become hot."""
         exchange = self._current(job.sender, origin.session)
         if exchange is None:
-            return job.news_count <= self._tuning.hot_after_exchange_max
+            return self._pass_on(job, origin.session, job.news_count, now_ms)
         exchange.handle_merged(
             origin.sequence,
             news_count=job.news_count,
@@ -185,9 +199,9 @@ class Exchanges:
             lagging=job.lagging,
             now_ms=now_ms,
         )
-        return exchange.brought_count <= self._tuning.hot_after_exchange_max
+        return self._pass_on(job, origin.session, exchange.brought_count, now_ms)
 
-    def end_give(self, job: MergeJob, origin: GiveOrigin) -> bool:
+    def end_give(self, job: MergeJob, origin: GiveOrigin, now_ms: int) -> bool:
         """What a peer gave is durable. True if its exchange brought little enough to become hot.
 
         Raises ``CorruptRowError``; that exchange is then over.
@@ -205,9 +219,16 @@ class Exchanges:
         except CorruptRowError:
             self.refuse_give(job.sender, origin.session)
             raise
-        return brought <= self._tuning.hot_after_exchange_max
+        return self._pass_on(job, origin.session, brought, now_ms)
 
     # -- private
+
+    def _pass_on(self, job: MergeJob, session: int, brought_count: int, now_ms: int) -> bool:
+        """True if an exchange has brought so little that it is gossiped onward."""
+        is_bulk = brought_count > self._tuning.hot_after_exchange_max
+        if job.news:
+            self.zones.handle_merged(job.sender, session, is_bulk=is_bulk, now_ms=now_ms)
+        return not is_bulk
 
     def _follow_frontier(self) -> None:
         """End all exchanges that began before the frontier in effect: what they bring may be what this node

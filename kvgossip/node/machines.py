@@ -29,6 +29,7 @@ from kvgossip.node.members.leaving import Leaving
 from kvgossip.node.members.myself import Myself
 from kvgossip.node.members.peers import Peers
 from kvgossip.node.members.writer_proof import WriterProof
+from kvgossip.node.members.zone_members import as_zone_member
 from kvgossip.node.merging import Merging
 from kvgossip.node.recount import Recount
 from kvgossip.node.roster import Role, Roster
@@ -43,6 +44,7 @@ from kvgossip.node.writing.staging import Staging
 from kvgossip.node.writing.writer import Writer
 from kvgossip.protocol.aggregation import Aggregation
 from kvgossip.protocol.chunk_server import ChunkServer
+from kvgossip.protocol.gateways.sender import ZoneSender
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.rumor import RumorMonger
 from kvgossip.protocol.transfer import Transfers
@@ -102,7 +104,8 @@ class Machines:
         )
         membership, table = peers.membership, peers.membership.table
         self.rumors = rumors = RumorMonger(tuning, rng, outbox, self._load_hot)
-        self.spreading = spreading = Spreading(table, rumors, outbox, tuning, identity.start_number)
+        across = ZoneSender(tuning, outbox, self._load_hot)
+        self.spreading = spreading = Spreading(table, rumors, across, outbox, tuning, identity.start_number)
         self.chunks = ChunkServer(staging.digest_of, outbox)
         transfers = Transfers(tuning, staging.digest_of, outbox)
         kinship = peers.kinship
@@ -149,6 +152,7 @@ class Machines:
             handle_equal=self._handle_equal,
             admission=admission,
             me=profile.peer,
+            read_me=lambda: as_zone_member(table.me),
             load=lambda keys: rows.load_many(keys, tuning.inline_bytes_max),
             tuning=tuning,
             rng=rng,

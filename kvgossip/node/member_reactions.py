@@ -12,6 +12,7 @@ from kvgossip.node.members.catching_up import CatchingUp
 from kvgossip.node.members.myself import Myself
 from kvgossip.node.members.peers import Peers
 from kvgossip.node.members.writer_proof import WriterProof
+from kvgossip.node.members.zone_members import read_zone_map
 from kvgossip.node.spreading import Spreading
 from kvgossip.node.writing.admission import Admission
 from kvgossip.node.writing.journal import Journal
@@ -133,4 +134,5 @@ class MemberReactions:
         fit = [peer for peer in live if self._catching_up.is_of_use(peer.member)] or live
         fit_far = addresses(peer for peer in fit if peer.member.zone != zone)
         self._spreading.handle_members(now_ms)
+        self._exchanges.zones.set_map(read_zone_map(self._table), now_ms)
         self._exchanges.schedule.set_targets(addresses(fit), fit_far)

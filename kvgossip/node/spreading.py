@@ -4,6 +4,10 @@ What a client wrote goes into the log of own writes, if this node sends it to al
 of one zone and no more than ``own_fanout``, and rumors are pushed to those who may lack them. All else is a
 rumor: writes in other clusters, large entries, and what came from a peer. But news that came from the log of
 a peer is held back until that one says that all have it.
+
+Gossip stays within a zone. The node that accepts a write also sends it to one node in each other zone, which
+gossips it there as if it were its own. Nobody else sends it across, except for updates from a node of release
+0.3.0, which relies on its peers to do that.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,10 +19,14 @@ from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.model.member import Member
 from kvgossip.model.trail import NO_TRAIL, Trail
+from kvgossip.node.members.zone_members import read_zone_map
 from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.writing.staged_row import StagedRow
 from kvgossip.protocol.backlog import STALL_MS_MAX
 from kvgossip.protocol.exchanges.anti_entropy import AntiEntropy
+from kvgossip.protocol.gateways.receivers import ZONE_SEQUENCES
+from kvgossip.protocol.gateways.sender import ZoneSender
+from kvgossip.protocol.gateways.zone_map import ZoneMap
 from kvgossip.protocol.held_news import HeldNews
 from kvgossip.protocol.members.member_table import MemberTable, addresses
 from kvgossip.protocol.missed import HEALING_MS
@@ -36,11 +44,20 @@ class Spreading:
     """The rumors of one node, its log, and what it holds back."""
 
     def __init__(
-        self, table: MemberTable, rumors: RumorMonger, outbox: Outbox, tuning: Tuning, start: StartNumber
+        self,
+        table: MemberTable,
+        rumors: RumorMonger,
+        across: ZoneSender,
+        outbox: Outbox,
+        tuning: Tuning,
+        start: StartNumber,
     ) -> None:
         self._table = table
         self._tuning = tuning
         self._rumors = rumors
+        self._across = across
+        self._zones = ZoneMap()
+        """Empty with direct mail, which ignores zones."""
         self._log = WriteLog(tuning, outbox, start)
         self._held: HeldNews[_News] = HeldNews(tuning, self._pass_on_held)
         self._may_log = (
@@ -56,12 +73,13 @@ class Spreading:
 
     @property
     def hot_count(self) -> int:
-        return self._rumors.hot_count + self._log.hot_count
+        return max(self._rumors.hot_count, self._across.backlog_count) + self._log.hot_count
 
     @property
     def unshared_count(self) -> int:
         """How many new versions no peer is known to have."""
-        return self._rumors.unshared_count + self._log.unshared_count
+        only_across = 0 if self._zones.near else self._across.backlog_count
+        return self._rumors.unshared_count + self._log.unshared_count + only_across
 
     @property
     def spared_count(self) -> int:
@@ -70,7 +88,7 @@ class Spreading:
     @property
     def was_dropped(self) -> bool:
         """True if a version was dropped for want of room: an exchange has to bring it to the others."""
-        return self._rumors.was_dropped or bool(self._log.skipping)
+        return self._rumors.was_dropped or bool(self._log.skipping) or bool(self._across.skipped)
 
     def is_healing(self, now_ms: int) -> bool:
         """True while logs carry much that this node or a peer has missed."""
@@ -81,8 +99,8 @@ class Spreading:
     def counters(self) -> dict[str, int]:
         rumors, log = self._rumors, self._log
         return {
-            "rumors_sent": rumors.sent_count + log.sent_count,
-            "rumors_useful": rumors.useful_count + log.useful_count,
+            "rumors_sent": rumors.sent_count + log.sent_count + self._across.sent_count,
+            "rumors_useful": rumors.useful_count + log.useful_count + self._across.useful_count,
             "rumors_removed": rumors.removed_count + log.added_count - log.hot_count,
             "rumors_spared": self._held.spared_count,
         }
@@ -107,6 +125,7 @@ class Spreading:
                 entries.append(_new(Carried, (key, row.data)))
             else:
                 rumors.make_hot(key, row.digest, None, now_ms, row.trail)
+                self._across.add(key, row.trail, now_ms)
         if entries:
             self._log.add(entries, overtaken, now_ms)
 
@@ -124,6 +143,9 @@ class Spreading:
                 start = origin.sequence - len(job.was_news)
                 self._held.hold(job.sender, news, note, start=start, end=origin.sequence, now_ms=now_ms)
             return
+        if self._zones.far:
+            self._spread_among_zones(job.sender, news, now_ms)
+            return
         for key, digest, row in news:
             self._rumors.make_hot(key, digest, job.sender, now_ms, _trail_of(row, digest))
 
@@ -131,13 +153,14 @@ class Spreading:
         """Let exchanges bring what was dropped."""
         if self._rumors.take_dropped():
             schedule.want_each(now_ms)
-        for peer in self._log.take_skipping():
+        for peer in (*self._log.take_skipping(), *self._across.take_skipped()):
             schedule.want(peer, now_ms)
 
     def hurry(self, now_ms: int) -> None:
         """Send everything at once, because this node is about to leave."""
         self._held.pass_on_all(now_ms)
         self._rumors.hurry(now_ms)
+        self._across.hurry(now_ms)
         self._log.hurry(now_ms)
 
     def end_pause(self, now_ms: int) -> None:
@@ -151,8 +174,11 @@ class Spreading:
         table = self._table
         live = list(table.live())
         targets = addresses(live)
-        far = addresses(peer for peer in live if peer.member.zone != table.me.zone)
-        self._rumors.set_targets(targets, far)
+        if self._tuning.rumor_targets is not RumorTargets.MAIL:
+            self._zones = read_zone_map(table)
+            self._across.set_map(self._zones, now_ms)
+        far = self._zones.far
+        self._rumors.set_targets([peer.address for peer in self._zones.near] if far else targets)
         self._live_count = len(targets)
         if not self._may_log or far or len(targets) > self._tuning.own_fanout:
             self._held.members = NOT_ALL
@@ -181,16 +207,24 @@ class Spreading:
     def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
         if answer.sequence >= LOG_SEQUENCES:
             self._log.handle_answer(sender, answer, now_ms)
+        elif answer.sequence >= ZONE_SEQUENCES:
+            self._across.handle_answer(sender, answer, now_ms)
         else:
             self._rumors.handle_answer(sender, answer, now_ms)
 
     def handle_heard(self, sender: Address, now_ms: int) -> bool:
         """Any frame came from ``sender``. True if it had been left out."""
         was_silent = self._log.handle_heard(sender, now_ms)
+        was_silent |= self._across.handle_heard(sender, now_ms)
         return self._rumors.handle_heard(sender, now_ms) or was_silent
+
+    def handle_fetching(self, sender: Address, now_ms: int) -> None:
+        """``sender`` has asked for a chunk of a large entry."""
+        self._across.handle_fetching(sender, now_ms)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:
         self._rumors.handle_send_failed(to, now_ms)
+        self._across.handle_send_failed(to, now_ms)
         self._log.handle_send_failed(to, now_ms)
         self._announced_ms.pop(to, None)
 
@@ -200,15 +234,33 @@ class Spreading:
         self._held.handle_timer(now_ms)
         self._log.handle_timer(now_ms)
         self._rumors.handle_timer(now_ms)
+        self._across.handle_timer(now_ms)
 
     def next_deadline_ms(self) -> int | None:
-        each = (self._rumors.next_deadline_ms(), self._log.next_deadline_ms(), self._held.next_deadline_ms())
+        each = (
+            self._rumors.next_deadline_ms(),
+            self._across.next_deadline_ms(),
+            self._log.next_deadline_ms(),
+            self._held.next_deadline_ms(),
+        )
         return min([deadline_ms for deadline_ms in each if deadline_ms is not None], default=None)
 
     def check_invariants(self) -> None:
         self._rumors.check_invariants()
+        self._across.check_invariants()
         self._log.check_invariants()
         self._held.check_invariants()
+
+    def _spread_among_zones(self, sender: Address, news: Sequence[_News], now_ms: int) -> None:
+        """Gossip what a peer has sent, while other zones are live."""
+        peer = self._zones.find(sender)
+        source = sender if peer is None or peer.zone == self._zones.zone else None
+        for key, digest, row in news:
+            trail = _trail_of(row, digest)
+            self._rumors.make_hot(key, digest, source, now_ms, trail)
+            self._across.note_replaced(key, trail)
+            if peer is not None and not peer.knows_gateways:
+                self._across.add(key, trail, now_ms, except_zone=peer.zone)
 
     def _pass_on_held(self, sender: Address, news: Sequence[_News], now_ms: int) -> None:
         for key, digest, row in news:

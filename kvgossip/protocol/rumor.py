@@ -25,6 +25,8 @@ On a slow link, a push is not repeated while it may still be queued, or while th
 (``protocol/backlog.py``). An empty push follows it as a probe, and shows that it was lost if the peer answers
 the probe first. Offers of a chunk or more have pushes of their own, so that other rumors overtake them.
 
+Gossip stays within a zone. ``protocol/gateways/sender.py`` carries writes to the other zones.
+
 "Was it news" is an input (the answer message); whether a version is news here is the replica's business.
 
 Invariants: at most ``rumors_hot_max`` versions are hot; the oldest is dropped first, and ``take_dropped``
@@ -46,7 +48,7 @@ from kvgossip.model.ids import Address, Key
 from kvgossip.model.trail import NO_TRAIL, Trail
 from kvgossip.protocol.backlog import PushTimer
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.zones import choose_by_zone
+from kvgossip.protocol.zones import choose_at_random
 from kvgossip.wire.messages import Carried, Offer, Overtaken, RumorAnswer, RumorPull, RumorPush
 
 PUSHES_MAX = 2
@@ -124,8 +126,6 @@ class RumorMonger:
         self._pulls = tuning.rumor_direction is not RumorDirection.PUSH
         self._next_pull_ms = 0
         self._targets: Sequence[Address] = ()
-        self._near: Sequence[Address] = ()
-        self._far: Sequence[Address] = ()
         self.serial_peers: Collection[Address] = ()
         """Peers that are offered one large entry at a time: up to release 0.3.0, a node that fetches several
         over a slow link lets them time out behind each other."""
@@ -165,15 +165,12 @@ class RumorMonger:
             due.clear()
             due.extend(waiting)
 
-    def set_targets(self, targets: Sequence[Address], far: Collection[Address] = ()) -> None:
-        """Set the live peers. ``far`` are those of them in other zones.
+    def set_targets(self, targets: Sequence[Address]) -> None:
+        """Set the live peers to gossip with.
 
         ``targets`` is kept and not copied, so that many nodes of one process can share one.
         """
-        self._targets = self._near = targets
-        self._far = ()
-        if far:
-            self._near, self._far = [a for a in targets if a not in far], [a for a in targets if a in far]
+        self._targets = targets
         if self._peers:
             present = set(targets)
             for address in [a for a in self._peers if a not in present]:
@@ -192,7 +189,7 @@ class RumorMonger:
         *,
         was_held: bool = False,
     ) -> None:
-        """A version is news here. ``source`` is the peer that sent it, None if a client did.
+        """A version is news here. ``source`` is the peer that sent it, None if a client or another zone did.
 
         ``was_held``: it has waited for a round already, and a later version may have come meanwhile.
         """
@@ -218,7 +215,7 @@ class RumorMonger:
         knows = set() if source is None else {source}
         rumor = Rumor(key, version, knows, is_own=source is None, trail=trail)
         self._hot[key] = rumor
-        if source is not None and not was_held and not self._far and len(targets) <= self._tuning.own_fanout:
+        if source is not None and not was_held and len(targets) <= self._tuning.own_fanout:
             # Its origin sends it to everybody just now. To make sure, this node joins in a round later.
             self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
         else:
@@ -393,21 +390,12 @@ class RumorMonger:
         if self._mails:
             return list(filter(is_open, self._targets))
         tuning = self._tuning
-        chosen = choose_by_zone(
-            self._rng,
-            self._near,
-            self._far,
-            count=tuning.fanout,
-            far_share=tuning.cross_zone_share,
-            is_open=is_open,
-        )
+        chosen = choose_at_random(self._rng, self._targets, count=tuning.fanout, is_open=is_open)
         if rumor.is_own and len(chosen) < tuning.own_fanout:
-            chosen += choose_by_zone(
+            chosen += choose_at_random(
                 self._rng,
-                self._near,
-                (),
+                self._targets,
                 count=tuning.own_fanout - len(chosen),
-                far_share=0.0,
                 is_open=lambda address: address not in chosen and is_open(address),
             )
         return chosen
@@ -477,7 +465,7 @@ class RumorMonger:
             self._send(address, entries, offers, now_ms, is_large=False)
 
     def _queue_large(self, peer: _Contact, rumor: Rumor, offer: Offer) -> None:
-        """Queue an offer. Those of versions that are no longer hot must not pile up behind a slow transfer."""
+        """Queue an offer, and drop obsolete ones so that they do not pile up behind a slow transfer."""
         if len(peer.large_queue) >= 2 * len(self._hot):
             peer.large_queue = deque(
                 pair for pair in peer.large_queue if self._hot.get(pair[0].key) is pair[0]

@@ -1,8 +1,9 @@
 """Random choices of peers: most are of this node's zone, and a bounded share of other zones.
 
 Each choice falls on another zone with the chance ``cross_zone_share``, whatever the sizes of the zones, and
-there on a random peer. So the traffic between zones is a bounded share of all, and every zone is reached by
-many paths. If no peer is near, one choice is made among the others. Without zones every peer is near.
+there on a random peer. So a bounded share of probes and membership messages goes to other zones, and every
+zone is reached by many paths. If no peer is near, one choice is made among the others. Without zones every
+peer is near. Data takes a different route between zones (``protocol/gateways/``).
 
 The cost of a choice depends on how many peers are drawn, not on how many there are. So passing on a rumor
 that few nodes know takes no longer among a hundred thousand peers than among ten.
@@ -26,12 +27,17 @@ def choose_by_zone(
     is_open: Callable[[T], bool] = lambda _: True,
 ) -> list[T]:
     """At most ``count`` items of ``near`` and ``far`` for which ``is_open`` is true, without repetition."""
-    near_drawn = list(islice(filter(is_open, _in_random_order(rng, near)), count))
+    near_drawn = choose_at_random(rng, near, count=count, is_open=is_open)
     if not far:
         return near_drawn
     far_count = sum(rng.random() < far_share for _ in range(count)) if near_drawn else 1
-    far_drawn = list(islice(filter(is_open, _in_random_order(rng, far)), far_count))
+    far_drawn = choose_at_random(rng, far, count=far_count, is_open=is_open)
     return near_drawn[: count - len(far_drawn)] + far_drawn
+
+
+def choose_at_random(rng: Random, items: Sequence[T], *, count: int, is_open: Callable[[T], bool]) -> list[T]:
+    """At most ``count`` items for which ``is_open`` is true, chosen uniformly and without repetition."""
+    return list(islice(filter(is_open, _in_random_order(rng, items)), count))
 
 
 def _in_random_order(rng: Random, items: Sequence[T]) -> Iterator[T]:

@@ -245,6 +245,10 @@ def _search(unpacker: msgpack.Unpacker) -> m.Search:
     return m.Search(raw)
 
 
+def _gateway_outcome(unpacker: msgpack.Unpacker) -> m.GatewayOutcome:
+    return m.GatewayOutcome(_uint(max(m.GatewayOutcome))(unpacker))
+
+
 def _key(unpacker: msgpack.Unpacker) -> Key:
     raw = unpacker.unpack()
     if type(raw) is not bytes or not 2 <= len(raw) <= KEY_BYTES_MAX + 1:
@@ -646,6 +650,8 @@ _TABLE: tuple[tuple[int, type, Callable[[Any], tuple[Any, ...]], Fields], ...] =
     (81, m.WriteTold, lambda x: (x.number, x.has_it), (_u64, _flag)),
     (82, m.HandoverAsk, lambda _: (), ()),
     (83, m.HandoverTold, lambda x: (x.generation, x.stays, x.clock), (_u32, _flag, _any_blob)),
+    (84, m.GatewayAsk, lambda x: (x.zone, x.waited_ms), (_text(ZONE_CHARS_MAX), _u32)),
+    (85, m.GatewayAnswer, lambda x: (x.zone, int(x.outcome)), (_text(ZONE_CHARS_MAX), _gateway_outcome)),
 )
 
 _VERSION = bytes([WIRE_VERSION])

@@ -608,6 +608,32 @@ class HandoverTold:
     clock: bytes
 
 
+# -- zones -----------------------------------------------------------------------------------------------
+
+GATEWAY_WAIT_MS_MAX = (1 << 32) - 1
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayAsk:
+    """Asks the sender's own gateway to sync with ``zone``, unless it did so in the last ``waited_ms``."""
+
+    zone: str
+    waited_ms: int
+
+
+class GatewayOutcome(IntEnum):
+    PENDING = 0
+    SYNCED = 1
+    FAILED = 2
+    """The gateway cannot reach the other zone's gateway, so the node that asked should try for itself."""
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayAnswer:
+    zone: str
+    outcome: GatewayOutcome
+
+
 # -- aggregates (push-sum: Kempe, Dobra, Gehrke 2003) ----------------------------------------------------
 
 
@@ -664,6 +690,8 @@ Message = (
     | WriteTold
     | HandoverAsk
     | HandoverTold
+    | GatewayAsk
+    | GatewayAnswer
     | WriterAsk
     | WriterAnswer
     | FrontierMessage

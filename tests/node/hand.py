@@ -49,12 +49,14 @@ class Hand:
         node: str = "",
         announces_arrivals: bool = False,
         wait_for_seeds_ms: int = 0,
+        zone: str = "",
+        ms: int = 0,
     ) -> None:
         """``node``: what people call it, if not ``name``."""
         self.address = Address(f"{name}:1")
         self.store = MemoryStore(SECRET.digest_seed) if store is None else store
         self.tuning = tuning
-        self.ms = 0
+        self.ms = ms
         self.wall_ms = wall_ms
         self.commits: list[Batch] = []
         self.sends: list[Send] = []
@@ -70,6 +72,7 @@ class Hand:
                 f"{name}:2",
                 tuple(Address(f"{s}:1") for s in seeds),
                 tuning or Tuning(),
+                zone=zone,
                 announces_arrivals=announces_arrivals,
                 wait_for_seeds_ms=wait_for_seeds_ms,
             ),

@@ -130,18 +130,6 @@ def test_who_heard_of_what_its_origin_tells_everybody_makes_sure_a_round_later()
         assert len(hand.timer(hand.tuning.rumor_interval_ms)) == 4 * is_later
 
 
-def test_many_are_told_of_the_own_zone_only() -> None:
-    told = []
-    for seed in range(50):
-        hand = Hand(tuning=with_tuning(fanout=1, own_fanout=4), seed=seed)
-        hand.monger.set_targets((A, B, C, D, E), far=(C, D, E))
-        hand.hot("x")
-        told.append({to for to, _ in hand.timer(5)})
-    near_only = [to for to in told if to == {A, B}]
-    assert len(near_only) > len(told) // 2
-    assert all(len(to & {C, D, E}) <= 1 for to in told)
-
-
 def test_after_an_answer_it_is_sent_again_to_others_after_the_interval() -> None:
     hand = Hand(A, B, tuning=with_tuning(fanout=1))
     hand.hot("x")

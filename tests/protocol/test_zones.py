@@ -6,12 +6,8 @@ from random import Random
 
 import pytest
 
-from kvgossip.config import Tuning
-from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.rumor import RumorMonger
+from kvgossip.model.ids import Address
 from kvgossip.protocol.zones import choose_by_zone
-from kvgossip.wire.messages import Carried, RumorPush
 
 NEAR = tuple(Address(f"near{i}:1") for i in range(8))
 FAR = tuple(Address(f"far{i}:1") for i in range(16))
@@ -40,20 +36,6 @@ def test_without_zones_the_choice_is_uniform() -> None:
 
 def test_alone_in_its_zone_a_node_talks_to_the_others() -> None:
     assert len(choose_by_zone(Random(4), (), FAR, count=4, far_share=0.0)) == 1
-
-
-def test_every_far_member_is_reached_by_some_rumor_and_most_contacts_stay_near() -> None:
-    pushes: Counter[Address] = Counter()
-    for number in range(400):
-        outbox = Outbox()
-        monger = RumorMonger(Tuning(own_fanout=0), Random(number), outbox, lambda key: Carried(key, b"entry"))
-        monger.set_targets((*NEAR, *FAR), FAR)
-        monger.make_hot(Key(b"\x01key"), 1, None, 0)
-        monger.handle_timer(10)
-        pushes.update(to for to, message in outbox.take() if isinstance(message, RumorPush))
-    far_count = sum(count for address, count in pushes.items() if address in FAR)
-    assert 0.1 < far_count / pushes.total() < 0.35
-    assert all(pushes[address] for address in FAR), "a member of another zone that no rumor ever reaches"
 
 
 def test_the_closed_are_never_chosen_and_the_open_uniformly() -> None:

@@ -196,6 +196,8 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.RootAsk: st.builds(m.RootAsk, u64),
     m.RootAnswer: st.builds(m.RootAnswer, u64, u128, u64, u128),
     m.WriteAsk: st.builds(m.WriteAsk, u64, dots, st.integers(0, codec.WRITE_WAIT_MS_MAX)),
+    m.GatewayAsk: st.builds(m.GatewayAsk, st.text(max_size=8), u32),
+    m.GatewayAnswer: st.builds(m.GatewayAnswer, st.text(max_size=8), st.sampled_from(m.GatewayOutcome)),
     m.HandoverAsk: st.just(m.HandoverAsk()),
     m.HandoverTold: st.builds(
         m.HandoverTold, st.integers(0, 2**32 - 1), st.booleans(), st.binary(max_size=40)

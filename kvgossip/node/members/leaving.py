@@ -169,6 +169,7 @@ class Leaving:
     # -- the nodes that answer
 
     def handle_ask(self, sender: Address) -> None:
+        self._exchanges.zones.handle_leaving(sender)
         clock = encode_clock(self._staging.committed_clock) if self._stays else b""
         fitting = clock if len(clock) <= CLOCK_BYTES_MAX else b""
         self._outbox.send(sender, HandoverTold(self._table.me.generation, self._stays, fitting))

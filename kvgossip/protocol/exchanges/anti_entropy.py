@@ -9,11 +9,14 @@ After an exchange that broke, one with another peer follows at once. The peer of
 after longer and longer pauses, in turns with those that are wanted, and is not chosen at random while there
 are others. For a member may be alive, as its neighbours say, and yet out of this node's reach. A node that
 waited for such members would not get to those that answer.
+
+In a cluster with zones, a ``Router`` may delay an exchange with another zone, or replace it with another one.
 """
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from random import Random
+from typing import Protocol
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
@@ -37,6 +40,18 @@ HandleEqual = Callable[[Address, int], None]
 """Told that this node has all that a peer had at a time."""
 
 
+class Router(Protocol):
+    """Has a say in which exchanges begin, and is told how they end (``protocol/gateways/router.py``)."""
+
+    def may_open(self, address: Address, now_ms: int) -> bool: ...
+
+    def handle_periodic_round(self, now_ms: int) -> None: ...
+
+    def handle_equal(self, address: Address, at_ms: int) -> None: ...
+
+    def handle_ended(self, address: Address, phase: Phase, now_ms: int) -> None: ...
+
+
 @dataclass(slots=True)
 class _Broken:
     """A peer with which the last exchange broke."""
@@ -57,7 +72,11 @@ class AntiEntropy:
         is_receiving: IsReceiving,
         handle_equal: HandleEqual,
         now_ms: int,
+        router: Router | None = None,
     ) -> None:
+        self._router = router
+        self._urgent: Address | None = None
+        """The peer of ``want_first``, for which the router is not asked."""
         self._tuning = tuning
         self._rng = rng
         self._begin = begin
@@ -120,6 +139,7 @@ class AntiEntropy:
             self._count(self.current, now_ms)
             self.current = None
         self._wanted = {peer: False} | self._wanted
+        self._urgent = peer
         self._was_retry = True  # so it is the turn of the wanted peers
         self.handle_progress(now_ms)
 
@@ -129,6 +149,11 @@ class AntiEntropy:
         Of two nodes that meet, one opens at once and the other one calls this.
         """
         self._put_off.setdefault(peer, self._soon(now_ms, PUT_OFF_MS))
+
+    def want_at(self, peer: Address, at_ms: int) -> None:
+        """Exchange with ``peer`` at ``at_ms``, unless one is planned already. This starts no exchange."""
+        if peer not in self._wanted:
+            self._put_off.setdefault(peer, at_ms)
 
     def handle_settled(self, peer: Address) -> None:
         """After an exchange that ``peer`` opened, both sides are equal: none is wanted with it any more."""
@@ -141,6 +166,8 @@ class AntiEntropy:
         """This node has all that ``peer`` had at ``at_ms``."""
         self.equal_ms = at_ms if self.equal_ms is None else max(self.equal_ms, at_ms)
         self._handle_equal(peer, at_ms)
+        if self._router is not None:
+            self._router.handle_equal(peer, at_ms)
 
     def want_any(self, now_ms: int) -> None:
         """Exchange with some live peer as soon as the one under way is over."""
@@ -186,6 +213,9 @@ class AntiEntropy:
                 return
             self._was_retry = peer not in self._wanted
             self._is_repeat = self._wanted.pop(peer, False)
+            if self._router is not None and peer != self._urgent and not self._router.may_open(peer, now_ms):
+                self._broken.pop(peer, None)
+                continue
             self._began_ms = now_ms
             self.current = self._begin(peer, now_ms)
 
@@ -194,6 +224,8 @@ class AntiEntropy:
             self.current.handle_timer(now_ms)
         if now_ms >= self._next_at_ms:
             self._next_at_ms = self._jittered(now_ms)
+            if self._router is not None:
+                self._router.handle_periodic_round(now_ms)
             self.want_any(now_ms)
         for peer in [peer for peer, at_ms in self._put_off.items() if at_ms <= now_ms]:
             del self._put_off[peer]
@@ -249,6 +281,8 @@ class AntiEntropy:
                     self._broken[peer] = _Broken(before + 1, self._soon(now_ms, delay_ms))
                     if not self._wanted:
                         self._wanted.update(dict.fromkeys(self._choose_unbroken(), False))
+        if self._router is not None:
+            self._router.handle_ended(peer, ended.phase, now_ms)
 
     def _choose_unbroken(self) -> list[Address]:
         return self._choose(lambda peer: peer not in self._broken)

@@ -1,0 +1,135 @@
+"""How a node has its own zone's gateway run anti-entropy with another zone in its place.
+
+The node first syncs with the gateway, so that the gateway has everything that the node has. It then sends a
+``GatewayAsk`` every ``POLL_MS`` until the gateway reports the outcome. The node may *bypass* the gateway, and
+exchange with the other zone directly, in two cases. That is why a partial partition cannot stop convergence.
+
+* The gateway does not respond.
+* The gateway cannot reach the other zone, although this node has heard from that zone. If nobody can reach
+  it, the request waits for the first frame from there. Otherwise all nodes would be bypassing the gateway at
+  the moment when a partition heals.
+
+Invariant: there is at most one request per zone.
+"""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+
+from kvgossip.config import Tuning
+from kvgossip.model.ids import Address
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.wire.messages import GATEWAY_WAIT_MS_MAX, GatewayAnswer, GatewayAsk, GatewayOutcome
+
+POLL_MS = 250
+SILENT_TIMEOUTS = 2
+"""A gateway that answers no ``GatewayAsk`` for this many times ``exchange_timeout_ms`` is bypassed."""
+
+SyncWith = Callable[[Address, int], None]
+"""Starts an exchange with a peer soon."""
+HandleOutcome = Callable[[str, bool, int], None]
+"""Told the zone, whether the gateway has synced with it (or else is to be bypassed), and the time."""
+
+
+@dataclass(slots=True)
+class _Request:
+    since_ms: int
+    poll_ms: int | None
+    """None while the request waits for a frame from the zone."""
+    is_synced: bool = False
+    """True once the gateway has all that this node had at ``since_ms``."""
+    asked_ms: int | None = None
+    """When the first ``GatewayAsk`` was sent."""
+    answered_ms: int = 0
+    contact_ms: int | None = None
+    """When the first frame from the zone arrived."""
+
+
+class Delegation:
+    """The requests that this node has made of its gateway."""
+
+    def __init__(
+        self, tuning: Tuning, outbox: Outbox, sync_with: SyncWith, handle_outcome: HandleOutcome
+    ) -> None:
+        self._timeout_ms = tuning.exchange_timeout_ms
+        self._outbox = outbox
+        self._sync_with = sync_with
+        self._handle_outcome = handle_outcome
+        self._gateway: Address | None = None
+        self._requests: dict[str, _Request] = {}
+
+    def set_gateway(self, gateway: Address | None) -> list[str]:
+        """Returns the zones whose requests were made of another gateway, and are now void."""
+        if gateway == self._gateway:
+            return []
+        zones, self._gateway, self._requests = list(self._requests), gateway, {}
+        return zones
+
+    def keep_only(self, zones: Collection[str]) -> None:
+        self._requests = {zone: request for zone, request in self._requests.items() if zone in zones}
+
+    def request(self, zone: str, now_ms: int) -> bool:
+        """Have the gateway sync with ``zone``. False if it is already being asked to."""
+        request = self._requests.get(zone)
+        if request is not None and request.poll_ms is not None:
+            return False
+        self._requests[zone] = _Request(now_ms, now_ms)
+        return True
+
+    def handle_contact(self, zone: str, now_ms: int) -> None:
+        """A frame has arrived from ``zone``."""
+        request = self._requests.get(zone)
+        if request is not None and request.poll_ms is None:
+            self._requests[zone] = _Request(now_ms, now_ms, contact_ms=now_ms)
+        elif request is not None and request.contact_ms is None:
+            request.contact_ms = now_ms
+
+    def handle_synced(self, peer: Address, at_ms: int) -> None:
+        """An exchange with ``peer`` that began at ``at_ms`` has left no differences."""
+        for request in self._requests.values() if peer == self._gateway else ():
+            if not request.is_synced and at_ms >= request.since_ms:
+                request.is_synced, request.poll_ms = True, at_ms
+
+    def handle_failed(self, peer: Address, now_ms: int) -> None:
+        """An exchange with ``peer`` has failed."""
+        for zone in list(self._requests) if peer == self._gateway else ():
+            self._end(zone, now_ms, is_synced=False)
+
+    def handle_answer(self, sender: Address, answer: GatewayAnswer, now_ms: int) -> None:
+        request = self._requests.get(answer.zone)
+        if sender != self._gateway or request is None or request.asked_ms is None:
+            return
+        request.answered_ms = now_ms
+        if answer.outcome is GatewayOutcome.PENDING:
+            return
+        if answer.outcome is GatewayOutcome.SYNCED:
+            self._end(answer.zone, now_ms, is_synced=True)
+        elif request.contact_ms is None:
+            request.poll_ms = request.asked_ms = None
+        elif request.contact_ms <= max(request.asked_ms, now_ms - 2 * self._timeout_ms):
+            self._end(answer.zone, now_ms, is_synced=False)
+        else:
+            request.asked_ms = None  # the zone may have come back after the gateway's last attempt
+
+    def handle_timer(self, now_ms: int) -> None:
+        for zone, request in list(self._requests.items()):
+            if request.poll_ms is None or now_ms < request.poll_ms:
+                continue
+            assert self._gateway is not None
+            request.poll_ms = now_ms + POLL_MS
+            if not request.is_synced:
+                self._sync_with(self._gateway, now_ms)
+                continue
+            if request.asked_ms is None:
+                request.asked_ms = request.answered_ms = now_ms
+            if now_ms >= request.answered_ms + SILENT_TIMEOUTS * self._timeout_ms:
+                self._end(zone, now_ms, is_synced=False)
+            else:
+                waited_ms = min(now_ms - request.asked_ms, GATEWAY_WAIT_MS_MAX)
+                self._outbox.send(self._gateway, GatewayAsk(zone, waited_ms))
+
+    def next_deadline_ms(self) -> int | None:
+        return min((r.poll_ms for r in self._requests.values() if r.poll_ms is not None), default=None)
+
+    def _end(self, zone: str, now_ms: int, *, is_synced: bool) -> None:
+        del self._requests[zone]
+        self._handle_outcome(zone, is_synced, now_ms)

@@ -1,0 +1,126 @@
+"""Which node of another zone receives this node's writes, and how the next one is found when it fails.
+
+The receiver is normally the zone's gateway. When it fails to acknowledge a push, it and a few other nodes of
+the zone are sent an empty push as a probe, and no data is sent until one of them answers. If only others do,
+the failed node is avoided for ``AVOID_MS``. If none does, the zone is *unreachable* until a frame arrives
+from it. Probing first keeps a node from sending data into a partition, where it would arrive together with
+the anti-entropy round that follows the heal.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+
+from kvgossip.config import Tuning
+from kvgossip.model.ids import Address
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.wire.messages import RumorPush
+
+ZONE_SEQUENCES = 1 << 61
+"""Pushes to other zones have sequence numbers from here on, so their answers differ from those to gossip."""
+PROBE = RumorPush(ZONE_SEQUENCES, (), ())
+"""Every release answers it, unless the node cannot accept entries."""
+BACKLOG_NOTICE = RumorPush(ZONE_SEQUENCES + 1, (), ())
+"""Precedes a large push, so that the receiver does not fetch the same entries while it is in transit."""
+PROBED_MAX = 4
+PROBE_ROUNDS = 2
+"""How often the probes are sent, one ``rumor_timeout_ms`` apart."""
+AVOID_MS = 30_000
+
+
+class Verdict(Enum):
+    """The result of probing."""
+
+    RECOVERED = "recovered"
+    """The node that had failed answers, so the network was at fault."""
+    REPLACED = "replaced"
+    UNREACHABLE = "unreachable"
+
+
+@dataclass(slots=True)
+class _Probing:
+    failed: Address
+    deadline_ms: int
+    round_count: int = 0
+    probed: list[Address] = field(default_factory=list)
+    answered: list[Address] = field(default_factory=list)
+
+
+class Receivers:
+    """The live members of one other zone, as candidates for receiving this node's writes."""
+
+    def __init__(self, tuning: Tuning, outbox: Outbox) -> None:
+        self._tuning = tuning
+        self._outbox = outbox
+        self.members: Sequence[Address] = ()
+        """By rank; never empty once it is set."""
+        self._avoided_until_ms: dict[Address, int] = {}
+        self._probing: _Probing | None = None
+        self.is_unreachable = False
+
+    @property
+    def probing_until_ms(self) -> int | None:
+        """When ``take_verdict`` is due; None unless probes are unanswered."""
+        return None if self._probing is None else self._probing.deadline_ms
+
+    def set_members(self, members: Sequence[Address]) -> None:
+        self.members = members
+        self._avoided_until_ms = {a: ms for a, ms in self._avoided_until_ms.items() if a in members}
+
+    def choose(self, now_ms: int) -> Address | None:
+        """The node to push to; None while there is none."""
+        if self._probing is not None or self.is_unreachable:
+            return None
+        return self._by_preference(now_ms)[0] if self._avoided_until_ms else self.members[0]
+
+    def handle_failed(self, address: Address, now_ms: int) -> None:
+        """``address`` has not acknowledged a push. The first probes go out with the next ``take_verdict``."""
+        if self._probing is None and not self.is_unreachable:
+            self._probing = _Probing(address, now_ms + self._tuning.rumor_interval_ms)
+
+    def handle_probe_answer(self, sender: Address, now_ms: int) -> None:
+        probing = self._probing
+        if probing is not None and sender in probing.probed and sender not in probing.answered:
+            probing.answered.append(sender)
+            wait_ms = 0 if sender == probing.failed else self._tuning.rumor_interval_ms
+            probing.deadline_ms = min(probing.deadline_ms, now_ms + wait_ms)
+
+    def handle_heard(self) -> bool:
+        """A frame has arrived from the zone. True if it was unreachable."""
+        was_unreachable, self.is_unreachable = self.is_unreachable, False
+        return was_unreachable
+
+    def take_verdict(self, now_ms: int) -> Verdict | None:
+        """Send the probes that are due. Returns the result when probing ends."""
+        probing = self._probing
+        if probing is None or now_ms < probing.deadline_ms:
+            return None
+        if not probing.answered and probing.round_count < PROBE_ROUNDS:
+            self._probe(probing, now_ms)
+            return None
+        self._probing = None
+        if not probing.answered:
+            self.is_unreachable = True
+            return Verdict.UNREACHABLE
+        if probing.failed in probing.answered:
+            return Verdict.RECOVERED
+        for address in self.members:
+            if address in probing.answered:
+                self._avoided_until_ms.pop(address, None)
+                break
+            self._avoided_until_ms[address] = now_ms + AVOID_MS
+        return Verdict.REPLACED
+
+    def _probe(self, probing: _Probing, now_ms: int) -> None:
+        """Each round probes the failed node, and other nodes than the last round if there are enough."""
+        others = [address for address in self._by_preference(now_ms) if address != probing.failed]
+        others.sort(key=lambda address: address in probing.probed)
+        for address in (probing.failed, *others[: PROBED_MAX - 1]):
+            probing.probed.append(address)
+            self._outbox.send(address, PROBE)
+        probing.round_count += 1
+        probing.deadline_ms = now_ms + self._tuning.rumor_timeout_ms
+
+    def _by_preference(self, now_ms: int) -> list[Address]:
+        self._avoided_until_ms = {a: ms for a, ms in self._avoided_until_ms.items() if now_ms < ms}
+        return sorted(self.members, key=lambda address: address in self._avoided_until_ms)

@@ -1,0 +1,68 @@
+"""Which members are in which zone, and which of them is each zone's gateway.
+
+There is no election. Every node ranks the live members of a zone by the same rule, and the first is the
+gateway. While two nodes have different membership tables they may disagree, which can cost a second copy of
+some data but never loses any. The nodes without a zone form one zone, whose name is empty.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from kvgossip.model.ids import Address
+
+
+@dataclass(frozen=True, slots=True)
+class ZoneMember:
+    """What replication between zones needs to know about a member."""
+
+    address: Address
+    zone: str
+    is_live: bool = True
+    is_bootstrapped: bool = True
+    is_healthy: bool = True
+    """It announces no health problem, such as a full disk or a shutdown."""
+    knows_gateways: bool = True
+    """False for release 0.3.0 and earlier."""
+
+    @property
+    def rank(self) -> tuple[bool, bool, bool, Address]:
+        """The live member with the lowest rank in a zone is its gateway."""
+        return not self.is_bootstrapped, not self.is_healthy, not self.knows_gateways, self.address
+
+
+class ZoneMap:
+    """The peers of one node at one moment, grouped by zone."""
+
+    def __init__(self, zone: str = "", peers: Iterable[ZoneMember] = ()) -> None:
+        self.zone = zone
+        """The zone of this node."""
+        # If two members share an address, the live one has replaced the other.
+        self._known = {peer.address: peer for peer in sorted(peers, key=lambda peer: peer.is_live)}
+        live: dict[str, list[ZoneMember]] = {}
+        for peer in sorted(self._known.values(), key=lambda peer: peer.rank):
+            if peer.is_live:
+                live.setdefault(peer.zone, []).append(peer)
+        self.near = live.pop(zone, [])
+        """The live peers in this node's zone, by rank."""
+        self.far = dict(sorted(live.items()))
+        """The live members of each other zone that has any, by rank."""
+        self.has_other_zones = any(peer.zone != zone for peer in self._known.values())
+        self.has_neighbors = any(peer.zone == zone for peer in self._known.values())
+        """True if this node's zone has other members, live or not."""
+
+    def find(self, address: Address) -> ZoneMember | None:
+        return self._known.get(address)
+
+    def find_far(self, address: Address) -> ZoneMember | None:
+        """The member at ``address``, live or not, if it is in another zone."""
+        peer = self._known.get(address)
+        return peer if peer is not None and peer.zone != self.zone else None
+
+    def gateway_of(self, zone: str) -> ZoneMember | None:
+        """The gateway of another zone, or None if no member of that zone is live."""
+        members = self.far.get(zone)
+        return members[0] if members else None
+
+    def own_gateway(self, me: ZoneMember) -> ZoneMember | None:
+        """The gateway of this node's zone, or None if this node is the gateway."""
+        return self.near[0] if self.near and self.near[0].rank < me.rank else None

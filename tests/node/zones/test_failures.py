@@ -1,0 +1,166 @@
+"""Writes reach the other zones although gateways, writers and links fail."""
+
+import pytest
+
+from kvgossip.config import Tuning
+from kvgossip.node.contract.results import Left
+from kvgossip.node.contract.status import Copies
+from kvgossip.node.copies import Goal, Part
+from tests.node.hand import kv, with_tuning
+from tests.node.zones.sites import Sites, named
+
+TWO = "a1 a2 a3 b1 b2 b3"
+INTERVAL_MS = Tuning().exchange_interval_ms
+NO_PERIODIC_ROUNDS = with_tuning(exchange_interval_ms=600_000)
+
+
+@pytest.mark.parametrize("failed", ["b1", "b1 b2"])
+@pytest.mark.parametrize("size", [100, 100_000])
+def test_the_writer_tries_another_node_within_seconds(failed: str, size: int) -> None:
+    sites = Sites(TWO, tuning=with_tuning(exchange_interval_ms=600_000, suspicion_mult=60))
+    for name in failed.split():
+        sites.stop(name)
+    sites.write("a2", ["first"], size)
+    sites.wait(sites.are_equal, 3_000 + size // 30)
+    sites.write("a2", ["second"], size)
+    sites.wait(sites.are_equal, 500)
+    assert sites.entries["b"] + sites.chunk_bytes["b"] // size == 2
+
+
+def test_a_write_crosses_although_its_writer_died_first() -> None:
+    sites = Sites(TWO, tuning=with_tuning(suspicion_mult=60))
+    sites.cut("a2", "b1 b2 b3")
+    [key] = sites.write("a2", ["orphan"])
+    sites.run(20)
+    sites.stop("a2")
+    assert sites.holders(key) == {"a1", "a3"}
+    sites.wait(sites.are_equal, 3 * INTERVAL_MS // 2 + 1_000)
+    assert sites.entries["b"] == 1
+
+
+def test_a_write_spreads_although_the_gateway_died_after_acknowledging_it() -> None:
+    sites = Sites(TWO, tuning=NO_PERIODIC_ROUNDS)
+    sites.cut("b1", "b2 b3")
+    [key] = sites.write("a2", ["lost"])
+    sites.run(200)
+    assert sites.holders(key) == {"a1", "a2", "a3", "b1"}
+    sites.stop("b1")
+    sites.wait(sites.are_equal, 20_000)
+
+
+def test_a_writer_that_cannot_reach_a_zone_has_its_gateway_deliver() -> None:
+    sites = Sites(TWO, tuning=NO_PERIODIC_ROUNDS)
+    sites.cut("a2", "b1 b2 b3")
+    sites.write("a2", ["first"])
+    sites.wait(sites.are_equal, 6_000)
+    sites.write("a2", ["second"])
+    sites.wait(sites.are_equal, 3_000)
+
+
+@pytest.mark.parametrize("bridge", ["a1 b3", "a3 b1", "a3 b2"])
+def test_a_single_link_between_any_two_nodes_is_enough(bridge: str) -> None:
+    sites = Sites(TWO)
+    sites.isolate_zones()
+    for name in sites.hands:
+        sites.write(name, named(name, 40))
+    sites.run(15_000)
+    one, other = bridge.split()
+    sites.cuts -= {(one, other), (other, one)}
+    print("TOOK", sites.wait(sites.are_equal, 2 * INTERVAL_MS))
+    sites.write("a2", ["later"])
+    print("TOOK", sites.wait(sites.are_equal, 3 * INTERVAL_MS))
+
+
+def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> None:
+    sites = Sites(TWO)
+    sites.cut("a3", "a1 a2")
+    for name in ("a2", "a3", "b2"):
+        sites.write(name, [name])
+    print("TOOK", sites.wait(sites.are_equal, 3 * INTERVAL_MS))
+
+
+def test_two_zones_that_cannot_reach_each_other_sync_through_a_third() -> None:
+    sites = Sites("a1 a2 b1 b2 c1 c2")
+    sites.cut("a1 a2", "c1 c2")
+    for name in ("a2", "c2"):
+        sites.write(name, [name])
+    print("TOOK", sites.wait(sites.are_equal, 3 * INTERVAL_MS))
+
+
+def test_a_new_node_copies_from_another_zone_if_it_cannot_reach_its_own() -> None:
+    sites = Sites("a1 a2 b1")
+    sites.write("a1", named("k", 50))
+    sites.wait(sites.are_equal)
+    sites.cut("b2", "b1 a2")
+    sites.start("b2")
+    sites.wait(sites.are_equal, INTERVAL_MS)
+
+
+def test_a_node_that_is_bootstrapping_is_not_the_gateway() -> None:
+    sites = Sites("a1 a2 b1", tuning=NO_PERIODIC_ROUNDS)
+    sites.write("a1", named("k", 50))
+    sites.wait(sites.are_equal)
+    sites.drops = lambda sender, receiver, name: "b0" in (sender, receiver) and name.startswith("Exchange")
+    sites.start("b0")
+    sites.wait(sites.are_all_alive)
+    sites.run(1_000)
+    assert sites["b0"].replica.is_catching_up
+    sites.cut("b0", "b1")
+    [key] = sites.write("a2", ["new"])
+    sites.wait(lambda: "b1" in sites.holders(key), 200)
+
+
+@pytest.mark.parametrize("goal", [Goal(Part.ALL), Goal(1, "b")])
+def test_copies_in_other_zones_are_confirmed_after_one_round_trip_even_for_an_overwritten_write(
+    goal: Goal,
+) -> None:
+    sites = Sites(TWO, tuning=NO_PERIODIC_ROUNDS)
+    writer = sites["a2"]
+    dot = writer.write(kv("k"), b"overwritten before it is sent").dot
+    writer.write(kv("k"), b"final")
+    assert dot is not None
+    ticket = writer.replica.find_copies(dot, writer.now, goal=goal, wait_ms=5_000)
+    writer.pump()
+    sites.wait(lambda: ticket in writer.results, 200)
+    copies = writer.results[ticket]
+    assert isinstance(copies, Copies)
+    assert copies.is_reached
+
+
+def test_a_session_that_waits_for_a_missed_write_gets_it_through_the_gateway() -> None:
+    sites = Sites(TWO, tuning=with_tuning(exchange_interval_ms=600_000, suspicion_mult=60))
+    sites.cut("a2", "b1 b2 b3")
+    [key] = sites.write("a2", ["orphan"])
+    sites.run(20)
+    sites.stop("a2")
+    reader = sites["b3"]
+
+    def has_arrived() -> bool:
+        reader.replica.refresh(reader.now)
+        reader.pump()
+        return "b3" in sites.holders(key)
+
+    print("TOOK", sites.wait(has_arrived, 2_000))
+
+
+@pytest.mark.parametrize("names", ["a1 b1 b2 b3", "a1 a2 b1 b2"])
+def test_a_node_that_leaves_hands_over_what_no_other_zone_has(names: str) -> None:
+    sites = Sites(names, tuning=NO_PERIODIC_ROUNDS)
+    sites.drops = lambda sender, receiver, name: name == "RumorPush" and sender == "a1"
+    [key] = sites.write("a1", ["last"])
+    leaver = sites["a1"]
+    ticket = leaver.replica.leave(leaver.now)
+    leaver.pump()
+    sites.wait(lambda: ticket in leaver.results, 2_000)
+    assert leaver.results[ticket] == Left(told_count=3, unshared_count=0)
+    sites.run(10)
+    sites.stop("a1")
+    sites.wait(lambda: len(sites.holders(key)) == 3, 2_000)
+
+
+def test_tombstones_are_collected_in_all_zones() -> None:
+    sites = Sites(TWO, tuning=with_tuning(frontier_interval_ms=3_000))
+    sites["a2"].write(kv("k"), b"value")
+    sites.run(200)
+    sites["b3"].write(kv("k"), None)
+    sites.wait(lambda: not sites.holders(kv("k")), 30_000)
