@@ -50,6 +50,13 @@ BACKLOG_SINCE = 6
 """A node with at least this feature level postpones anti-entropy while a peer announces more of a backlog."""
 GATEWAYS_SINCE = 6
 """Nodes that advertise at least this number replicate between zones through gateways."""
+PACING_SINCE = 6
+"""A node that announces this or more limits its anti-entropy responses to the requested size, and observes
+the bandwidth limit of its peers."""
+REPAIR_BYTES_PER_S_MIN = 1_000
+"""The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
+REPAIR_BYTES_PER_S_MAX = 10**12
+"""The highest one."""
 FRAME_BYTES_MAX = 1 << 20
 """The largest frame between nodes. A batch, including its last entry, may fill half of a frame, which leaves
 room for the framing."""
@@ -99,7 +106,7 @@ class Tuning:
     """The maximum number of entries in a batch.
 
     Raise it to transfer many small entries with fewer messages and commits. A node serves no requests while
-    it merges a batch, and up to ``exchange_requests_max`` batches can arrive together, so latency increases.
+    it merges a batch, and several batches can arrive together, so latency increases.
     """
 
     inline_bytes_max: int = 64 << 10
@@ -275,26 +282,35 @@ class Tuning:
     """
 
     exchange_timeout_ms: int = 1_000
-    """How long a node waits for the response to an anti-entropy or chunk request before it resends the
-    request. The timeout grows automatically on a slow connection.
+    """How long a node waits for the response to an anti-entropy or chunk request before it checks whether the
+    request was lost. Data that is only delayed by a slow connection is not requested again.
 
-    Lower it to recover from lost messages sooner. A slow peer may then be asked for the same data twice.
+    Lower it to recover from lost messages sooner. A distant or busy peer is then given up sooner.
     """
 
     exchange_tries_max: int = 8
-    """The number of times that a request is sent to an unresponsive peer before the anti-entropy round is
-    abandoned.
+    """The number of timeouts (``exchange_timeout_ms``) after which an anti-entropy round with a silent or
+    unreachable peer is abandoned.
 
     Raise it so that a round survives a longer network outage. Meanwhile, the node starts no round with
     another peer.
     """
 
-    exchange_requests_max: int = 8
-    """The number of requests in one anti-entropy round that may be outstanding, including those whose
-    responses are not yet on disk.
+    exchange_requests_max: int = 32
+    """The upper limit on outstanding requests in one anti-entropy round, including those whose responses are
+    not yet on disk. Within it, a round allows one request per 4 ms of round-trip time, and at least eight.
 
-    Raise it to transfer a large amount of data faster from a distant peer. The node then does little else
-    while it merges the responses.
+    Lower it below eight so that repair leaves more processor time to clients; repair then takes longer.
+    Raising it helps only with round trips far above 130 ms.
+    """
+
+    repair_bytes_per_s: int = 0
+    """The bandwidth that anti-entropy and bootstrapping may use in each direction between this node and all
+    peers outside its zone, before compression. A node without a zone applies it to all peers. 0 means no
+    limit. The flag takes a unit, as in ``2Mbit`` or ``500kB/s``. New writes are never limited.
+
+    Set it on the nodes behind a slow link, so that repair leaves room for other traffic; their peers observe
+    it too. Healing a partition and bootstrapping a node then take longer.
     """
 
     exchange_sessions_max: int = 32

@@ -51,6 +51,7 @@ class Dispatch:
     def _receive(self, sender: Address, message: m.Message, news: m.MemberNews | None, now: Now) -> None:
         now_ms = now.monotonic_ms
         if isinstance(message, m.Hello):
+            self._machines.repair_limits.handle_hello(sender, message)
             self._reactions.receive_hello(sender, message, now_ms)
             self._machines.lag.note_hello(sender, message)
             if self._peers.acquaintances.has_word_of(sender):
@@ -90,6 +91,7 @@ class Dispatch:
                 self._rumors.handle_pull(sender, now_ms)
             case m.ChunkAsk():
                 self._spreading.handle_fetching(sender, now_ms)
+                self._exchanges.handle_chunk_asked(sender, message.key, now_ms)
                 self._machines.chunks.answer(sender, message, self._machines.store.get, now_ms)
             case m.Chunk():
                 self._machines.lag.note_chunk(message, now_ms)
@@ -121,6 +123,8 @@ class Dispatch:
                 self._exchanges.receive(sender, message, self._clock.corrected(now))
 
     def _take_push(self, sender: Address, push: m.RumorPush, now: Now) -> None:
+        if push.note == m.MISSED_NOTE and self._machines.repair_limits.would_ignore_limit(sender):
+            return  # unanswered, it leaves its backlog to anti-entropy, which this node paces
         if push.note is not None:
             self._spreading.handle_note(sender, push.note, now.monotonic_ms)
             if not push.entries:

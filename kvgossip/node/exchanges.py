@@ -10,12 +10,14 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.clock import NodeClock
-from kvgossip.model.ids import Address
+from kvgossip.model.ids import Address, Key
 from kvgossip.node.contract.effects import Now
 from kvgossip.node.forgetting.forgetting import Forgetting
 from kvgossip.node.frontiers import Frontiers
 from kvgossip.node.merging import Merging
+from kvgossip.node.repair_limits import RepairLimits
 from kvgossip.node.writing.admission import Admission
+from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.merge_job import FetchOrigin, GiveOrigin, MergeJob
 from kvgossip.node.writing.staging import Staging
 from kvgossip.protocol.exchanges.agenda import ReadRows
@@ -50,6 +52,8 @@ class Exchanges:
         is_full: IsFull,
         handle_equal: HandleEqual,
         admission: Admission,
+        limits: RepairLimits,
+        journal: Journal,
         me: Address,
         read_me: Callable[[], ZoneMember],
         load: ReadRows,
@@ -66,6 +70,8 @@ class Exchanges:
         self._is_healing = is_healing
         self._is_full = is_full
         self._admission = admission
+        self._limits = limits
+        self._journal = journal
         self._me = me
         self._load = load
         self._tuning = tuning
@@ -119,8 +125,7 @@ class Exchanges:
                     self.zones.handle_difference(sender, now.monotonic_ms)
                 if message.clock_hash == self._staging.committed_clock_hash:
                     self.peer_clocks.note(sender, self._staging.committed_clock, now.monotonic_ms)
-                may_receive = self._may_receive_from(sender)
-                self._answers.handle_open(sender, message, now.monotonic_ms, may_receive=may_receive)
+                self._answer_opening(sender, message, now.monotonic_ms)
             case m.Compare() | m.Fetch() | m.Give() | m.ClockShare():
                 self._answer(sender, message, now)
             case m.ExchangeOpened():
@@ -129,9 +134,12 @@ class Exchanges:
                     self._store.tree.expect(message.row_count)
                     is_receiving = self._answers.is_receiving(now.monotonic_ms)
                     may_bring = not is_receiving and self.zones.may_continue(sender, now.monotonic_ms)
-                    exchange.handle_opened(message, now.monotonic_ms, may_bring=may_bring)
+                    link = self._limits.link_to(sender)
+                    exchange.handle_opened(message, now.monotonic_ms, may_bring=may_bring, link=link)
                     if exchange.may_bring:
                         self.zones.handle_difference(sender, now.monotonic_ms)
+                elif message.fingerprints:  # abandoned meanwhile: it must not keep others waiting there
+                    self._outbox.send(sender, m.ExchangeOver(message.session, is_busy=False))
             case m.ExchangeOver():
                 exchange = self._current(sender, message.session)
                 if exchange is not None:
@@ -143,9 +151,24 @@ class Exchanges:
 
     def handle_heard(self, sender: Address, now_ms: int) -> None:
         """Any frame came from ``sender``."""
-        exchange = self.schedule.current
-        if exchange is not None and exchange.peer == sender:
+        if exchange := self._own_with(sender):
             exchange.handle_heard(now_ms)
+
+    def handle_chunk_asked(self, sender: Address, key: Key, now_ms: int) -> None:
+        """``sender`` fetches a part of the large entry at ``key``."""
+        if exchange := self._own_with(sender):
+            exchange.handle_chunk_asked(key, now_ms)
+
+    def handle_connected(self, to: Address, now_ms: int) -> None:
+        """There is a new connection with ``to``."""
+        if exchange := self._own_with(to):
+            exchange.handle_connected(now_ms)
+
+    def handle_send_failed(self, to: Address, now_ms: int) -> None:
+        """``to`` may be out of reach. An opening must not keep others waiting, whichever side has sent it."""
+        self._answers.handle_send_failed(to, now_ms)
+        if exchange := self._own_with(to):
+            exchange.handle_send_failed()
 
     def handle_new_start(self, sender: Address) -> None:
         """Another start, or another replica, answers at ``sender``: exchanges with the old one are over."""
@@ -171,9 +194,15 @@ class Exchanges:
 
     def handle_timer(self, now: Now) -> None:
         self._answers.handle_timer(now.monotonic_ms)
-        if not self._admission.is_closed:
-            self.zones.handle_timer(now.monotonic_ms)
-            self.schedule.handle_timer(now.monotonic_ms)
+        if self._admission.is_closed:
+            return
+        if exchange := self.schedule.current:
+            try:
+                exchange.resume(now.monotonic_ms)
+            except CorruptRowError as error:
+                self._journal.log_corrupt_row(error, peer=exchange.peer)
+        self.zones.handle_timer(now.monotonic_ms)
+        self.schedule.handle_timer(now.monotonic_ms)
 
     def next_deadline_ms(self) -> int | None:
         answers_ms = self._answers.next_deadline_ms()
@@ -287,6 +316,24 @@ class Exchanges:
             return False
         return not self._forgetting.is_removing and not self._is_healing(now_ms)
 
+    def _answer_opening(self, sender: Address, opening: m.ExchangeOpen, now_ms: int) -> None:
+        """The initiator paces an exchange. If ``sender`` would not, this node takes that role."""
+        limits, root = self._limits, self._store.tree.root
+        may_swap = not opening.is_behind and not self._admission.is_closed
+        if may_swap and opening.root != root.sum and limits.would_ignore_limit(sender):
+            self._outbox.send(sender, m.ExchangeOver(opening.session, is_busy=True))
+            if self._own_with(sender) is None:
+                self.schedule.want(sender, now_ms)
+            return
+        self._answers.handle_open(
+            sender,
+            opening,
+            now_ms,
+            may_receive=self._may_receive_from(sender),
+            is_limited=limits.is_limited(sender),
+            uses_own_limit=limits.uses_own_limit(sender),
+        )
+
     def _drop(self, peer: Address, item: Carried | Offer) -> None:
         """Remove an entry that ``peer`` has found dead, unless the row has changed since it was given."""
         key, staging = item.key, self._staging
@@ -305,8 +352,13 @@ class Exchanges:
         if exchange is None or exchange.is_over:
             return True
         if exchange.has_begun:
-            return not exchange.may_bring
+            is_aside = self._limits.is_limited(exchange.peer) and not self._limits.is_limited(sender)
+            return not exchange.may_bring or is_aside
         return exchange.peer != sender or sender < self._me
+
+    def _own_with(self, peer: Address) -> Exchange | None:
+        exchange = self.schedule.current
+        return exchange if exchange is not None and exchange.peer == peer else None
 
     def _current(self, sender: Address, session: int) -> Exchange | None:
         exchange = self.schedule.current

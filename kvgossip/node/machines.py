@@ -32,6 +32,7 @@ from kvgossip.node.members.writer_proof import WriterProof
 from kvgossip.node.members.zone_members import as_zone_member
 from kvgossip.node.merging import Merging
 from kvgossip.node.recount import Recount
+from kvgossip.node.repair_limits import RepairLimits
 from kvgossip.node.roster import Role, Roster
 from kvgossip.node.spreading import Spreading
 from kvgossip.node.traffic import Traffic
@@ -103,9 +104,12 @@ class Machines:
             now=now,
         )
         membership, table = peers.membership, peers.membership.table
+        self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)
         self.rumors = rumors = RumorMonger(tuning, rng, outbox, self._load_hot)
         across = ZoneSender(tuning, outbox, self._load_hot)
-        self.spreading = spreading = Spreading(table, rumors, across, outbox, tuning, identity.start_number)
+        self.spreading = spreading = Spreading(
+            table, rumors, across, outbox, tuning, identity.start_number, limits.is_limited
+        )
         self.chunks = ChunkServer(staging.digest_of, outbox)
         transfers = Transfers(tuning, staging.digest_of, outbox)
         kinship = peers.kinship
@@ -139,7 +143,14 @@ class Machines:
             now_ms=now_ms,
         )
         self.merging = merging = Merging(
-            staging, frontiers, transfers, rumors, journal, resets, traceless_ms=forgetting.traceless_ms
+            staging,
+            frontiers,
+            transfers,
+            rumors,
+            journal,
+            resets,
+            limits,
+            traceless_ms=forgetting.traceless_ms,
         )
         self.exchanges = exchanges = Exchanges(
             store,
@@ -151,6 +162,8 @@ class Machines:
             is_full=lambda address: is_full(peers, address),
             handle_equal=self._handle_equal,
             admission=admission,
+            limits=limits,
+            journal=journal,
             me=profile.peer,
             read_me=lambda: as_zone_member(table.me),
             load=lambda keys: rows.load_many(keys, tuning.inline_bytes_max),

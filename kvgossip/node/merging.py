@@ -34,6 +34,7 @@ from kvgossip.model.verdict import (
 from kvgossip.node.contract.effects import Now
 from kvgossip.node.forgetting.resets import Resets
 from kvgossip.node.frontiers import Frontiers
+from kvgossip.node.repair_limits import RepairLimits
 from kvgossip.node.writing.held import find_end
 from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.merge_job import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
@@ -61,12 +62,14 @@ class Merging:
         rumors: RumorMonger,
         journal: Journal,
         resets: Resets,
+        limits: RepairLimits,
         *,
         traceless_ms: Callable[[int], int],
     ) -> None:
         """``traceless_ms``: see ``Forgetting.traceless_ms``."""
         self._traceless_ms = traceless_ms
         self._resets = resets
+        self._limits = limits
         self._staging = staging
         self._frontiers = frontiers
         self._transfers = transfers
@@ -422,13 +425,14 @@ class Merging:
 
     def _take_offer(self, job: MergeJob, index: int, offer: Offer, now: Now) -> None:
         """Fetch an offered entry, unless this node holds its effect already."""
+        bandwidth = None if isinstance(job.origin, RumorOrigin) else self._limits.bandwidth_to(job.sender)
         if isinstance(job.origin, RumorOrigin) and self._staging.holds(offer.dots):
             self._rumors.note_known(offer.key, offer.digest, job.sender)
         elif self._has_version(offer):  # it came by another way while the offer was under way
             return
         elif self._staging.why_full is not None:  # only values are so large
             self._refuse_for_room(job)
-        elif self._transfers.begin(offer, job.sender, now.monotonic_ms):
+        elif self._transfers.begin(offer, job.sender, now.monotonic_ms, bandwidth):
             job.fetching[(offer.key, offer.digest)] = index
         else:
             job.refused_count += 1

@@ -285,6 +285,7 @@ class Replica:
         if self._admission.is_started:
             self._peers.greet(to)
             self._machines.merging.handle_connected(to, now.monotonic_ms)
+            self._exchanges.handle_connected(to, now.monotonic_ms)
             self._react(now)
 
     def handle_send_failed(self, to: Address, now: Now) -> None:
@@ -292,6 +293,7 @@ class Replica:
         self._journal.count("sends_failed")
         self._peers.handle_send_failed(to, now.monotonic_ms)
         self._spreading.handle_send_failed(to, now.monotonic_ms)
+        self._exchanges.handle_send_failed(to, now.monotonic_ms)
         self._machines.leaving.handle_send_failed(to)
         self._react(now)
 

@@ -25,6 +25,7 @@ class Sending:
         self._traffic = machines.traffic
         self._journal = machines.journal
         self._news_bytes_max = machines.profile.tuning.news_bytes_max
+        self._repair_bytes_per_s = machines.profile.tuning.repair_bytes_per_s
 
     def send_all(self, now: Now) -> None:
         for to, message in self._outbox.take():
@@ -38,6 +39,8 @@ class Sending:
                     ready = replace(ready, wall_ms=min(now.wall_ms, STAMP_MS_MAX))
                 elif isinstance(ready, WITH_RECORDS):
                     ready = self._peers.with_ages(ready, now)
+                elif isinstance(ready, m.Hello):
+                    ready = replace(ready, repair_bytes_per_s=self._repair_bytes_per_s)
                 data = codec.encode(ready, self._news_beside(ready, now))
                 self._traffic.count_sent(ready, len(data), is_far=self._peers.is_far(to))
                 self._outbox.backlog.note_frame(to, len(data), now.monotonic_ms)

@@ -10,7 +10,7 @@ gossips it there as if it were its own. Nobody else sends it across, except for 
 0.3.0, which relies on its peers to do that.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from xxhash import xxh3_64_intdigest
 
@@ -51,6 +51,7 @@ class Spreading:
         outbox: Outbox,
         tuning: Tuning,
         start: StartNumber,
+        is_limited: Callable[[Address], bool],
     ) -> None:
         self._table = table
         self._tuning = tuning
@@ -58,7 +59,7 @@ class Spreading:
         self._across = across
         self._zones = ZoneMap()
         """Empty with direct mail, which ignores zones."""
-        self._log = WriteLog(tuning, outbox, start)
+        self._log = WriteLog(tuning, outbox, start, is_limited)
         self._held: HeldNews[_News] = HeldNews(tuning, self._pass_on_held)
         self._may_log = (
             tuning.rumor_targets is RumorTargets.INFORMED and tuning.rumor_direction is RumorDirection.PUSH

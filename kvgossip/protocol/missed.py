@@ -90,15 +90,19 @@ class Missed:
     def deadline_ms(self) -> int | None:
         return self._timer.deadline_ms if self._pushes else None
 
-    def begin(self, lacked: Sequence[Carried], now_ms: int) -> None:
-        """The peer is back, and has not answered for ``lacked``."""
+    def begin(self, lacked: Sequence[Carried], now_ms: int, *, is_limited: bool = False) -> None:
+        """The peer is back, and has not answered for ``lacked``.
+
+        Under a bandwidth limit (``is_limited``), a large backlog is left to anti-entropy. That takes it from
+        one peer at a time, whereas all peers would send their own shares at once.
+        """
         if self._has_answered or not len(self):  # else a narrow link would get the same again and again
             self._tries_left = TRIES_MAX
         self._take_back()
         latest = list({entry.key: entry for entry in chain(self._unsent, lacked)}.values())
         self._is_much = len(latest) > self._tuning.hot_after_exchange_max
         is_too_much = len(latest) > self._tuning.rumors_hot_max or bytes_of(latest) > LOG_BYTES_MAX
-        if not latest or is_too_much or (self._is_much and not self._takes_many):
+        if not latest or is_too_much or (self._is_much and (is_limited or not self._takes_many)):
             self._unsent.clear()
             return
         self._holds_exchanges = self._is_much and self._has_answered

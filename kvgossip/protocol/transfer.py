@@ -9,6 +9,9 @@ their offers, except that entries smaller than a chunk go first. The timer runs 
 arrives from that peer. The first timeout repeats one request, because the others may just be queued. A
 transfer that fails keeps its chunks for a while, and resumes when any peer offers the version again.
 
+Under a bandwidth limit (``protocol/bandwidth.py``), each request for an entry that anti-entropy has found
+waits for its turn. The timer does not run meanwhile, and new writes pass it.
+
 Invariant: the sizes of unfinished entries, running or suspended, each counted as at least one chunk, add up
 to at most ``transfer_bytes_max``. An offer that does not fit is left to a later exchange.
 """
@@ -21,6 +24,7 @@ from itertools import islice
 from kvgossip.config import CHUNK_BYTES, MERGED_ENTRY_BYTES_MAX, Tuning
 from kvgossip.model.ids import Address, Key
 from kvgossip.protocol.backlog import STALL_MS_MAX
+from kvgossip.protocol.bandwidth import Bandwidth
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.window import Window
 from kvgossip.wire.messages import Chunk, ChunkAsk, Offer
@@ -46,6 +50,8 @@ class _Transfer:
 
     offer: Offer
     source: Address
+    bandwidth: Bandwidth | None
+    """The limit that paces it, if any."""
     chunks: dict[int, bytes] = field(default_factory=dict)
     unasked: deque[int] = field(default_factory=deque)
     """The offsets of missing chunks that have not been requested from ``source``."""
@@ -78,7 +84,10 @@ class _Source:
     window: Window
     small: deque[_Transfer] = field(default_factory=deque)
     large: deque[_Transfer] = field(default_factory=deque)
-    """With ``small``, the transfers that have chunks left to request."""
+    paced: deque[_Transfer] = field(default_factory=deque)
+    """With ``small`` and ``large``, the transfers that have chunks left to request."""
+    turn_ms: int | None = None
+    """When the bandwidth limit allows the next request, if only that holds it back."""
     asks: dict[tuple[_Transfer, int], _Ask] = field(default_factory=dict)
     """By transfer and offset, in the order in which they were last sent."""
     bytes_asked: int = 0
@@ -117,17 +126,19 @@ class Transfers:
         self._idle_windows: dict[Address, Window] = {}
         self._bytes_reserved = 0
 
-    def begin(self, offer: Offer, source: Address, now_ms: int) -> bool:
+    def begin(self, offer: Offer, source: Address, now_ms: int, bandwidth: Bandwidth | None = None) -> bool:
         """Fetch what ``source`` offered; joins a transfer of the same version. False if there is no room."""
         name = (offer.key, offer.digest)
         joined = self._active.get(name)
         if joined is not None:
             if source != joined.source:
                 joined.spare = source
+            if bandwidth is None and joined.bandwidth is not None:
+                self._lift_limit(joined, now_ms)
             return True
         if not 0 < offer.size <= min(MERGED_ENTRY_BYTES_MAX, self._tuning.transfer_bytes_max):
             return False
-        transfer = _Transfer(offer, source)
+        transfer = _Transfer(offer, source, bandwidth)
         if name in self._suspended:
             earlier = self._drop_suspended(name)
             if earlier.offer.size == offer.size:
@@ -164,7 +175,9 @@ class Transfers:
         """Ask again for chunks that did not come. Returns the transfers that were given up for that."""
         for name in [name for name, (until_ms, _) in self._suspended.items() if until_ms <= now_ms]:
             self._drop_suspended(name)
-        late = [source for source in self._sources.values() if self._deadline_ms(source) <= now_ms]
+        for source in [s for s in self._sources.values() if s.turn_ms is not None and s.turn_ms <= now_ms]:
+            self._fill(source, now_ms)
+        late = [s for s in self._sources.values() if s.asks and self._deadline_ms(s) <= now_ms]
         outcomes = [outcome for source in late for outcome in self._time_out(source, now_ms)]
         for source in list(self._sources.values()) if late else ():
             self._fill(source, now_ms)
@@ -179,7 +192,8 @@ class Transfers:
         return {name: t.offer.size - sum(map(len, t.chunks.values())) for name, t in self._active.items()}
 
     def next_deadline_ms(self) -> int | None:
-        deadlines = [self._deadline_ms(source) for source in self._sources.values()]
+        deadlines = [self._deadline_ms(source) for source in self._sources.values() if source.asks]
+        deadlines += [source.turn_ms for source in self._sources.values() if source.turn_ms is not None]
         deadlines += [until_ms for until_ms, _ in islice(self._suspended.values(), 1)]
         return min(deadlines, default=None)
 
@@ -189,7 +203,8 @@ class Transfers:
         assert self._bytes_reserved <= self._tuning.transfer_bytes_max
         assert len(self._idle_windows) <= IDLE_SOURCES_MAX
         for source in self._sources.values():
-            assert 0 < source.bytes_asked == sum(transfer.size_at(at) for transfer, at in source.asks)
+            assert source.asks or source.turn_ms is not None
+            assert source.bytes_asked == sum(transfer.size_at(at) for transfer, at in source.asks)
             assert source.bytes_asked < (self._tuning.chunks_in_flight_max + 3) * CHUNK_BYTES
         for transfer in self._active.values():
             source = self._sources[transfer.source]
@@ -265,6 +280,7 @@ class Transfers:
     def _detach(self, source: _Source, leaving: set[_Transfer]) -> None:
         source.small = deque(transfer for transfer in source.small if transfer not in leaving)
         source.large = deque(transfer for transfer in source.large if transfer not in leaving)
+        source.paced = deque(transfer for transfer in source.paced if transfer not in leaving)
         source.asks = {place: ask for place, ask in source.asks.items() if place[0] not in leaving}
         source.bytes_asked = sum(transfer.size_at(offset) for transfer, offset in source.asks)
         source.timed_out -= leaving
@@ -275,6 +291,8 @@ class Transfers:
         Small entries may exceed the window by a chunk, so they never wait for large ones. Large entries
         always have one request, so they do not starve.
         """
+        if not source.asks:
+            source.waiting_since_ms = now_ms
         while source.small and source.bytes_asked < source.window.size + CHUNK_BYTES:
             self._ask_next(source, source.small, now_ms)
         while source.large and (
@@ -282,11 +300,32 @@ class Transfers:
             or all(transfer.is_small for transfer, _ in source.asks)
         ):
             self._ask_next(source, source.large, now_ms)
-        if not source.asks:
+        self._fill_paced(source, now_ms)
+        if not source.asks and not source.paced:
             del self._sources[source.address]
             self._idle_windows[source.address] = source.window
             if len(self._idle_windows) > IDLE_SOURCES_MAX:
                 del self._idle_windows[next(iter(self._idle_windows))]
+
+    def _fill_paced(self, source: _Source, now_ms: int) -> None:
+        source.turn_ms = None
+        while source.paced and (not source.asks or source.bytes_asked + CHUNK_BYTES <= source.window.size):
+            transfer = source.paced[0]
+            assert transfer.bandwidth is not None
+            if now_ms < transfer.bandwidth.request_at_ms:
+                source.turn_ms = transfer.bandwidth.request_at_ms
+                return
+            transfer.bandwidth.received.charge(transfer.size_at(transfer.unasked[0]), now_ms)
+            self._ask_next(source, source.paced, now_ms)
+
+    def _lift_limit(self, transfer: _Transfer, now_ms: int) -> None:
+        """Gossip has offered the version too, so it is a new write, and must not wait."""
+        source = self._sources[transfer.source]
+        transfer.bandwidth = None
+        if transfer.unasked:
+            source.paced.remove(transfer)
+            _queue_of(source, transfer).append(transfer)
+        self._fill(source, now_ms)
 
     def _ask_next(self, source: _Source, queue: deque[_Transfer], now_ms: int) -> None:
         transfer = queue[0]
@@ -364,6 +403,8 @@ class Transfers:
 
 
 def _queue_of(source: _Source, transfer: _Transfer) -> deque[_Transfer]:
+    if transfer.bandwidth is not None:
+        return source.paced
     return source.small if transfer.is_small else source.large
 
 

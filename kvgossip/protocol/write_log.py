@@ -23,7 +23,7 @@ Invariants: the log has at most ``rumors_hot_max`` entries and ``LOG_BYTES_MAX``
 """
 
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from typing import NamedTuple
@@ -125,7 +125,15 @@ class _Reader:
 class WriteLog:
     """The writes of one start that some peer may lack, and how far each peer is."""
 
-    def __init__(self, tuning: Tuning, outbox: Outbox, start_number: StartNumber) -> None:
+    def __init__(
+        self,
+        tuning: Tuning,
+        outbox: Outbox,
+        start_number: StartNumber,
+        is_limited: Callable[[Address], bool] = lambda _: False,
+    ) -> None:
+        """``is_limited`` tells whether a bandwidth limit applies to repair with a peer."""
+        self._is_limited = is_limited
         self._tuning = tuning
         self._outbox = outbox
         self._entries: list[Carried] = []
@@ -433,7 +441,7 @@ class WriteLog:
         lacked = self._entries[reader.answered - self._first :]
         reader.began = reader.answered = reader.sent = self._end
         reader.timeouts = reader.again_ms = 0
-        reader.missed.begin(lacked, now_ms)
+        reader.missed.begin(lacked, now_ms, is_limited=self._is_limited(reader.peer.address))
 
     # -- room
 

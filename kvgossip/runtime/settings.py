@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from socket import gethostname
 
-from kvgossip.config import FRAME_BYTES_MAX, Tuning
+from kvgossip.config import FRAME_BYTES_MAX, REPAIR_BYTES_PER_S_MAX, REPAIR_BYTES_PER_S_MIN, Tuning
 from kvgossip.errors import EncodingError, LocalError
 from kvgossip.model.ids import Address
 from kvgossip.model.member import NODE_NAME_CHARS_MAX, ZONE_CHARS_MAX, check_tags
@@ -246,10 +246,16 @@ def _check_wait(seconds: object) -> None:
 
 
 def _check_tuning(tuning: Tuning) -> None:
+    limit = tuning.repair_bytes_per_s
+    if limit and not REPAIR_BYTES_PER_S_MIN <= limit <= REPAIR_BYTES_PER_S_MAX:
+        raise SettingsError(
+            f"repair-bandwidth: {limit:,} bytes per second is out of range; use"
+            f" {REPAIR_BYTES_PER_S_MIN:,} (8kbit) to {REPAIR_BYTES_PER_S_MAX:,}, or 0 for no limit"
+        )
     for tunable in fields(Tuning):
         value = getattr(tuning, tunable.name)
-        if value == 0 and tunable.name in MemorySizes._fields:
-            continue  # it follows from the memory limit
+        if value == 0 and tunable.name in (*MemorySizes._fields, "repair_bytes_per_s"):
+            continue  # it follows from the memory limit, or there is no limit
         if isinstance(value, int | float) and not isinstance(value, bool) and not value > 0:
             raise SettingsError(f"tuning {tunable.name}: {value} must be greater than 0")
     if not tuning.cross_zone_share <= 1:

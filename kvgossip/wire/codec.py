@@ -478,6 +478,7 @@ _TABLE: tuple[tuple[int, type, Callable[[Any], tuple[Any, ...]], Fields], ...] =
             x.is_firm,
             x.name,
             x.features,
+            x.repair_bytes_per_s,
         ),
         (
             _known,
@@ -492,6 +493,7 @@ _TABLE: tuple[tuple[int, type, Callable[[Any], tuple[Any, ...]], Fields], ...] =
             _appended(_flag, False),
             _appended(_text(NODE_NAME_CHARS_MAX), ""),
             _appended(_uint((1 << 16) - 1), 0),
+            _appended(_u64, 0),
         ),
     ),
     (2, m.Ping, lambda x: (x.sequence, x.target, x.wall_ms), (_u64, _replica, _wall_ms)),
@@ -556,8 +558,8 @@ _TABLE: tuple[tuple[int, type, Callable[[Any], tuple[Any, ...]], Fields], ...] =
     (
         42,
         m.Compare,
-        lambda x: (x.session, x.sequence, _plain_children(x.children), _plain_rows(x.rows)),
-        (_u64, _u64, _children, _rows),
+        lambda x: (x.session, x.sequence, _plain_children(x.children), _plain_rows(x.rows), x.bytes_max),
+        (_u64, _u64, _children, _rows, _appended(_u32, 0)),
     ),
     (
         43,
@@ -575,7 +577,12 @@ _TABLE: tuple[tuple[int, type, Callable[[Any], tuple[Any, ...]], Fields], ...] =
         ),
         (_u64, _u64, _children, _rows, _entries, _offers, _hashes, _ranges, _appended(_u32, 0)),
     ),
-    (44, m.Fetch, lambda x: (x.session, x.sequence, x.ranges, x.after), (_u64, _u64, _pairs, _position)),
+    (
+        44,
+        m.Fetch,
+        lambda x: (x.session, x.sequence, x.ranges, x.after, x.bytes_max),
+        (_u64, _u64, _pairs, _position, _appended(_u32, 0)),
+    ),
     (
         45,
         m.Fetched,

@@ -87,6 +87,8 @@ class Hello:
     """What people call the sender."""
     features: int = 0
     """The ``FEATURES`` of its release, filled in at sending; 0 from release 0.2.0."""
+    repair_bytes_per_s: int = 0
+    """The sender's bandwidth limit for repair, filled in at sending; 0 if it has none."""
 
 
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------
@@ -343,12 +345,13 @@ class RangeRows:
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """Asks what differs in these ranges."""
+    """Asks what differs in these ranges. ``bytes_max`` is as in ``Fetch``."""
 
     session: int
     sequence: int
     children: tuple[RangeChildren, ...]
     rows: tuple[RangeRows, ...]
+    bytes_max: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,12 +382,14 @@ class Fetch:
     """Asks for all entries in some ranges of hashes (16 bytes each, both ends included).
 
     ``after``: go on behind this key at the first hash of the first range; empty at the beginning.
+    ``bytes_max``: the response is full at this size; 0 leaves the size to the responder.
     """
 
     session: int
     sequence: int
     ranges: bytes
     after: bytes
+    bytes_max: int = 0
 
 
 @dataclass(frozen=True, slots=True)

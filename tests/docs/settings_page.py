@@ -29,7 +29,7 @@ OF_CLIENTS = {
 OF_OPERATORS = (
     *("block_cache_bytes", "stream_bytes_max", "staged_bytes_max", "transfer_bytes_max"),
     *("compaction_quiet_ms", "connection_idle_ms", "exchange_interval_ms", "clock_drift_ms_max"),
-    *("forget_after_ms", "phi_threshold", "cross_zone_share"),
+    *("forget_after_ms", "phi_threshold", "cross_zone_share", "repair_bytes_per_s"),
 )
 """The tuning settings that docs/SETTINGS.md lists, in its order. All others are in docs/TUNING.md."""
 

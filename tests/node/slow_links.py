@@ -16,6 +16,7 @@ class _Direction:
     def __init__(self) -> None:
         self.queue = SendQueue(ByteBudget())
         self.free_ms = 0.0
+        self.drained_ms = 0.0
         self.under_way: deque[tuple[float, bytes]] = deque()
 
 
@@ -31,6 +32,9 @@ class SlowLinks:
         }
         self.entries: Counter[Address] = Counter()
         self.chunk_bytes: Counter[Address] = Counter()
+        self.frame_bytes: Counter[Address] = Counter()
+        self.queued_ms_max = 0.0
+        """The longest that the frames handed to one direction have needed to leave."""
 
     def run_until(self, holds: Callable[[], bool], ms_max: int) -> int:
         """Returns how long it took."""
@@ -50,7 +54,13 @@ class SlowLinks:
             hand.commit()
             sends, hand.sends = hand.sends, []
             for send in sends:
-                assert self._directions[hand, send.to].queue.push(send.data, send.lane)
+                direction = self._directions[hand, send.to]
+                assert direction.queue.push(send.data, send.lane)
+                direction.drained_ms = (
+                    max(direction.drained_ms, hand.ms) + len(send.data) / self._bytes_per_ms
+                )
+                self.queued_ms_max = max(self.queued_ms_max, direction.drained_ms - hand.ms)
+                self.frame_bytes[send.to] += len(send.data)
         for (sender, to), direction in self._directions.items():
             while direction.free_ms < sender.ms + STEP_MS and (frame := direction.queue.pop()) is not None:
                 direction.free_ms = max(direction.free_ms, sender.ms) + len(frame) / self._bytes_per_ms

@@ -223,3 +223,16 @@ def test_a_node_of_the_laboratory_tells_how_each_write_came():
     assert one.arrivals == [Arrived((kv("a"),), Way.CLIENT, "")]
     assert two.arrivals == [Arrived((kv("a"),), Way.RUMOR, one.address)]
     assert [(told.keys, told.way) for told in three.arrivals] == [((kv("a"),), Way.EXCHANGE)]
+
+
+def test_a_failed_send_ends_an_opening_and_a_late_answer_frees_the_peer() -> None:
+    one, two = Hand("n1"), Hand("n2", seeds=["n1"])
+    run([one, two], 3_000)
+    schedule = one.replica._exchanges.schedule
+    one.replica.refresh(one.now)
+    one.pump()
+    [opening] = [message for message in one.take_messages() if isinstance(message, m.ExchangeOpen)]
+    one.replica.handle_send_failed(two.address, one.now)
+    assert (schedule.current, schedule.broken_count) == (None, 1)
+    one.receive(two, m.ExchangeOpened(opening.session, 1, 1, 1, bytes(1_024)))
+    assert m.ExchangeOver(opening.session, is_busy=False) in one.take_messages()

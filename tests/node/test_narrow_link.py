@@ -52,4 +52,4 @@ def test_an_exchange_over_a_narrow_link_completes_without_filling_it_with_copies
         for sender, receiver in (hands, hands[::-1]):
             for send in lines[sender.address].step():
                 receiver.receive_bytes(sender, send.data)
-    assert lines[one.address].bytes_carried < 3 * count * 340
+    assert lines[one.address].bytes_carried < 1.2 * count * 340

@@ -173,7 +173,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.Chunk: st.builds(m.Chunk, keys, u128, sizes, blobs),
     m.ExchangeOpen: st.builds(m.ExchangeOpen, u64, u64, u128, u64, u128, u64, st.booleans()),
     m.ExchangeOpened: st.builds(m.ExchangeOpened, u64, u128, u64, u128, packed(8), blobs),
-    m.Compare: st.builds(m.Compare, u64, u64, tuples_of(children), tuples_of(rows)),
+    m.Compare: st.builds(m.Compare, u64, u64, tuples_of(children), tuples_of(rows), u32),
     m.Compared: st.builds(
         m.Compared,
         u64,
@@ -186,7 +186,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         packed(9),
         u32,
     ),
-    m.Fetch: st.builds(m.Fetch, u64, u64, packed(16), positions),
+    m.Fetch: st.builds(m.Fetch, u64, u64, packed(16), positions, u32),
     m.Fetched: st.builds(m.Fetched, u64, u64, tuples_of(carried), tuples_of(offers), u32, u64, positions),
     m.Give: st.builds(m.Give, u64, u64, tuples_of(carried), tuples_of(offers), u32),
     m.Given: st.builds(m.Given, u64, u64, u32, packed(8), blobs),

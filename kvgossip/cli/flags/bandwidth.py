@@ -6,10 +6,9 @@ import re
 BYTES_PER_S_MAX = 10**12
 
 _PREFIXES = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9, "ki": 1 << 10, "mi": 1 << 20, "gi": 1 << 30}
-_BANDWIDTH = re.compile(
+_BANDWIDTH = (
     r"(?P<whole>[0-9]{1,15})(?:\.(?P<fraction>[0-9]{1,15}))? ?(?P<prefix>(?i:[kmg]i?)?)"
-    r"(?:(?P<bytes>B(?:/s|ps)?)|(?i:bits?)(?:/s)?|b(?:/s|ps))",
-    re.ASCII,
+    r"(?:(?P<bytes>B(?:/s|ps)?)|(?i:bits?)(?:/s)?|b(?:/s|ps))"
 )
 
 
@@ -20,7 +19,7 @@ def bytes_per_s(text: str) -> int:
     bits; ``B``, ``Bps`` and ``B/s`` are bytes. ``k``, ``M`` and ``G`` are powers of 1,000, and ``Ki``, ``Mi``
     and ``Gi`` powers of 1,024.
     """
-    found = _BANDWIDTH.fullmatch(text)
+    found = re.fullmatch(_BANDWIDTH, text, re.ASCII)
     if found is None:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not a bandwidth with a unit, such as 2Mbit, 512kbit or 500kB/s"
@@ -31,3 +30,8 @@ def bytes_per_s(text: str) -> int:
     if not 0 < rate <= BYTES_PER_S_MAX:
         raise argparse.ArgumentTypeError(f"{text!r} must be between 1B/s and 1000GB/s")
     return rate
+
+
+def bytes_per_s_or_off(text: str) -> int:
+    """Parse a limit, which ``off`` or ``0`` disables. Raises ``ArgumentTypeError``."""
+    return 0 if text in ("off", "0") else bytes_per_s(text)

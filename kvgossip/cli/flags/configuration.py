@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvgossip.cli.flags.arguments import milliseconds, several
+from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.nodes.access import TOKEN_VARIABLE
 from kvgossip.client.nodes.node_url import without_secrets
@@ -51,6 +52,7 @@ _TUNING_FLAGS: dict[str, tuple[str, Callable[[str], object]]] = {
     "cross_zone_share": ("--cross-zone-share", float),
     "forget_after_ms": ("--forget-after", milliseconds),
     "phi_threshold": ("--phi-threshold", float),
+    "repair_bytes_per_s": ("--repair-bandwidth", bytes_per_s_or_off),
 }
 """The tunables that operators change most: the flag, whose ``dest`` is the tunable, and how to read it."""
 _NOT_TYPED = "\u00a0\u2018\u2019\u201c\u201d\u201e"

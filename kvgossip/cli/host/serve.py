@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, Extend, milliseconds, several, timeout_s
+from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -100,6 +101,14 @@ def add_command(commands: Commands) -> None:
         "--peer-congestion-control",
         choices=("auto", "system"),
         help="auto uses BBR on slow links between nodes; system keeps the kernel's default (default: auto)",
+    )
+    add(
+        "--repair-bandwidth",
+        dest="repair_bytes_per_s",
+        metavar="RATE",
+        type=bytes_per_s_or_off,
+        help="limit anti-entropy and bootstrapping with peers outside this node's zone to this rate in each"
+        " direction, such as 2Mbit or 500kB/s (default: off)",
     )
     add(
         "--forget-after",

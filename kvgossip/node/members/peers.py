@@ -352,6 +352,12 @@ class Peers:
         member = None if replica is None else self.membership.table.find(replica)
         return member is not None and member.zone != self.membership.table.me.zone
 
+    def shares_zone(self, address: Address) -> bool:
+        """True if this node has a zone, and a member of that zone answers at ``address``."""
+        table, replica = self.membership.table, self.acquaintances.replica_at(address)
+        member = None if replica is None else table.find(replica)
+        return member is not None and member.zone == table.me.zone != ""
+
     def statuses(self, now: Now) -> list[MemberStatus]:
         """This node first, then the others by name."""
         table = self.membership.table

@@ -20,7 +20,11 @@ from kvgossip.wire.messages import Carried, Compare, Fetch, Give, Offer
 COMPARED_RANGES_MAX = 128
 """A request compares no more ranges than this, to bound the time that either side spends on it."""
 FETCH_WEIGHT_MAX = 512
-"""Ranges in one ``Fetch``. While this many wait to be fetched, no more are compared."""
+"""Ranges in one ``Fetch``. While this many wait to be fetched or given, no more are compared."""
+COMPARED_RANGE_BYTES = 256
+FETCHED_HASH_BYTES = 384
+"""What a range or a hash is assumed to add to a response. A request for a small batch names fewer of them,
+because the rest would have to be requested again."""
 GIVES_HELD_MAX = 64
 """Keys or ranges to give that wait for the comparisons to end."""
 READ_FIRST = 4
@@ -113,21 +117,32 @@ class Agenda:
     # -- requests
 
     def next_request(
-        self, sequence: int, *, is_comparing: bool
+        self, sequence: int, *, is_comparing: bool, batch_bytes: int, may_give: bool, may_ask: bool
     ) -> tuple[Compare | Fetch | Give, Held] | None:
         """The next request, or None for now. ``is_comparing``: an answer in flight may name more to give.
 
-        Raises ``CorruptRowError``.
+        ``may_give`` and ``may_ask`` say in which directions entries may travel now. Raises
+        ``CorruptRowError``.
         """
-        if self._gives_count and not self._may_find_more_to_give(is_comparing):
-            give = self._build_give(sequence)
+        if may_give and self._gives_count and not self._may_find_more_to_give(is_comparing):
+            give = self._build_give(sequence, batch_bytes)
             if give is not None:
                 return give, NONE_HELD
-        if self._to_compare and sum(fetch.weight for fetch in self._to_fetch) < FETCH_WEIGHT_MAX:
-            return self._build_compare(sequence)
+        if not may_ask:
+            return None
+        if self._to_compare and not self._has_backlog:
+            return self._build_compare(sequence, batch_bytes)
         if self._to_fetch:
-            return self._build_fetch(sequence)
+            return self._build_fetch(sequence, batch_bytes)
         return None
+
+    @property
+    def _has_backlog(self) -> bool:
+        return max(self._gives_count, sum(fetch.weight for fetch in self._to_fetch)) >= FETCH_WEIGHT_MAX
+
+    def _bytes_max(self, batch_bytes: int) -> int:
+        """The size to request. A full batch needs no mention."""
+        return batch_bytes if batch_bytes < self._tuning.batch_bytes_max else 0
 
     @property
     def _gives_count(self) -> int:
@@ -139,11 +154,11 @@ class Agenda:
             return False
         return is_comparing or bool(self._to_compare)
 
-    def _build_give(self, sequence: int) -> Give | None:
+    def _build_give(self, sequence: int, bytes_max: int) -> Give | None:
         entries: list[Carried] = []
         offers: list[Offer] = []
         size = later_count = 0
-        rows_max, bytes_max = self._tuning.batch_rows_max, self._tuning.batch_bytes_max
+        rows_max = self._tuning.batch_rows_max
         together, is_full = READ_FIRST, False
         while not is_full and (keys := self._next_keys_to_give()):
             for item in self._load(list(islice(keys, min(together, rows_max - len(entries))))):
@@ -175,25 +190,34 @@ class Agenda:
                 give.first, give.after = rows[-1]
         return self._keys_to_give
 
-    def _build_compare(self, sequence: int) -> tuple[Compare, Held]:
-        ranges = self._to_compare[-COMPARED_RANGES_MAX:]
-        del self._to_compare[-COMPARED_RANGES_MAX:]
+    def _build_compare(self, sequence: int, batch_bytes: int) -> tuple[Compare, Held]:
+        bytes_max = self._bytes_max(batch_bytes)
+        count = _count_for(bytes_max, COMPARED_RANGE_BYTES, COMPARED_RANGES_MAX)
+        ranges = self._to_compare[-count:]
+        del self._to_compare[-count:]
         children, rows, listed = self._view.describe(ranges)
         held = {row.hash: row.key for rows_of_range in listed for row in rows_of_range}
-        return Compare(self._session, sequence, children, rows), held
+        return Compare(self._session, sequence, children, rows, bytes_max), held
 
-    def _build_fetch(self, sequence: int) -> tuple[Fetch, Held]:
+    def _build_fetch(self, sequence: int, batch_bytes: int) -> tuple[Fetch, Held]:
+        bytes_max = self._bytes_max(batch_bytes)
+        weight_max = _count_for(bytes_max, FETCHED_HASH_BYTES, FETCH_WEIGHT_MAX)
         head = self._to_fetch.popleft()
         taken = [head]
         weight = head.weight
         while self._to_fetch and not self._to_fetch[0].after:
             weight += self._to_fetch[0].weight
-            if weight > FETCH_WEIGHT_MAX:
+            if weight > weight_max:
                 break
             taken.append(self._to_fetch.popleft())
         ranges = pack_pairs([(fetch.first, fetch.last) for fetch in taken])
         held = {fetch.first: fetch.held for fetch in taken if fetch.held is not None}
-        return Fetch(self._session, sequence, ranges, head.after), held
+        return Fetch(self._session, sequence, ranges, head.after, bytes_max), held
+
+
+def _count_for(bytes_max: int, item_bytes: int, count_max: int) -> int:
+    """How many items a request names whose response is full at ``bytes_max``, or as usual if that is 0."""
+    return min(bytes_max // item_bytes + 1, count_max) if bytes_max else count_max
 
 
 def _weight(first: int, last: int) -> int:

@@ -10,7 +10,7 @@ holds at most one batch of entries and ``DESCRIBED_MAX`` descriptions.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from kvgossip.config import Tuning
 from kvgossip.errors import RemoteError
@@ -58,6 +58,8 @@ DESCRIBED_MAX = 128
 """Ranges that one ``Compared`` describes. It only names the others that differ."""
 OFFERS_MAX = 4
 """Offers of large entries in one answer."""
+SCANNED_ROW_BYTES = 256
+"""For a small answer, one row is looked up at a time for every this many bytes."""
 
 ReadClock = Callable[[], tuple[NodeClock, int]]
 """The committed node clock and its hash."""
@@ -78,6 +80,8 @@ class _Session:
     is_behind: bool
     """The asking node has missed a frontier: what it gives is judged."""
     withholding: Withholding
+    is_limited: bool
+    """True if a bandwidth limit applies, so that it may take very long."""
     brought_count: int = 0
 
 
@@ -86,8 +90,9 @@ class _Parcel:
     """Entries of one answer, closed at the limits of a batch."""
 
     tuning: Tuning
-    entries: list[Carried]
-    offers: list[Offer]
+    bytes_max: int
+    entries: list[Carried] = field(default_factory=list)
+    offers: list[Offer] = field(default_factory=list)
     size: int = 0
 
     def add(self, item: Carried | Offer | None) -> None:
@@ -102,7 +107,7 @@ class _Parcel:
         carried = [item for item in items if isinstance(item, Carried)]
         size = self.size + bytes_of(carried)
         has_room = len(self.entries) + len(items) <= self.tuning.batch_rows_max and not self.is_full
-        if has_room and len(carried) == len(items) and size < self.tuning.batch_bytes_max:  # nearly always
+        if has_room and len(carried) == len(items) and size < self.bytes_max:  # nearly always
             self.entries += carried
             self.size = size
             return len(items)
@@ -117,7 +122,7 @@ class _Parcel:
         carried = [item for item in items if isinstance(item, Carried)]
         size = bytes_of(carried)
         offers_count = sum(isinstance(item, Offer) for item in items)
-        if self.size + size > self.tuning.batch_bytes_max or len(self.offers) + offers_count > OFFERS_MAX:
+        if self.size + size > self.bytes_max or len(self.offers) + offers_count > OFFERS_MAX:
             return False
         for item in items:
             self.add(item)
@@ -126,7 +131,7 @@ class _Parcel:
     @property
     def is_full(self) -> bool:
         return (
-            self.size >= self.tuning.batch_bytes_max
+            self.size >= self.bytes_max
             or len(self.entries) >= self.tuning.batch_rows_max
             or len(self.offers) >= OFFERS_MAX
         )
@@ -157,14 +162,28 @@ class ExchangeAnswers:
 
     # -- inputs
 
-    def is_receiving(self, now_ms: int) -> bool:
+    def is_receiving(self, now_ms: int, *, counts_limited: bool = True) -> bool:
         """True while an active session may bring entries. There must not be a second such exchange."""
-        return any(s.may_bring and now_ms < s.active_ms + ACTIVE_MS for s in self._sessions.values())
+        return any(
+            s.may_bring and now_ms < s.active_ms + ACTIVE_MS and (counts_limited or not s.is_limited)
+            for s in self._sessions.values()
+        )
 
-    def handle_open(self, sender: Address, message: ExchangeOpen, now_ms: int, *, may_receive: bool) -> None:
+    def handle_open(
+        self,
+        sender: Address,
+        message: ExchangeOpen,
+        now_ms: int,
+        *,
+        may_receive: bool,
+        is_limited: bool = False,
+        uses_own_limit: bool = False,
+    ) -> None:
         """Answer an opening. The answer is "busy" if it may bring entries while another exchange brings some.
 
-        ``may_receive`` is False while an exchange of this node's own brings entries.
+        ``may_receive`` is False while an exchange of this node's own brings entries. A session under a
+        bandwidth limit (``is_limited``) may take hours, so it keeps only its like waiting. Those that share
+        this node's limit (``uses_own_limit``) take turns even if they only fetch.
         """
         session = self._sessions.get((sender, message.session))
         if session is not None:
@@ -178,11 +197,14 @@ class ExchangeAnswers:
         told = encode_clock(clock) if message.is_behind else b""
         opened = ExchangeOpened(message.session, root.sum, root.row_count, clock_hash, fingerprints, told)
         if not is_equal or clock_hash != message.clock_hash:
-            may_bring = not is_equal and message.row_count > 0
+            may_bring = not is_equal and (message.row_count > 0 or uses_own_limit)
             self._end_bringing_of(sender)
-            is_busy = may_bring and (not may_receive or self.is_receiving(now_ms))
-            if is_busy or (sender, message.session) in self._given_way or not self._has_room(now_ms):
+            is_busy = may_bring and (not may_receive or self.is_receiving(now_ms, counts_limited=is_limited))
+            if is_busy or (sender, message.session) in self._given_way:
                 self._outbox.send(sender, ExchangeOver(message.session, is_busy))
+                return
+            if not self._has_room(now_ms):  # an empty node needs any peer, and turns to another one
+                self._outbox.send(sender, ExchangeOver(message.session, is_busy=message.row_count > 0))
                 return
             # With equal clocks the asker shares none, so it could not be told that something was withheld.
             clocks_differ = clock_hash != message.clock_hash
@@ -197,6 +219,7 @@ class ExchangeAnswers:
                 now_ms,
                 message.is_behind,
                 withholding,
+                is_limited,
             )
         self._outbox.send(sender, opened)
 
@@ -227,7 +250,10 @@ class ExchangeAnswers:
             case ClockShare():
                 clock = decode_clock(request.clock) if request.clock else None
                 session.may_bring = False  # every difference is settled
-                self._outbox.send(sender, self._share_clock(session, request))
+                shared = self._share_clock(session, request)
+                if request.index == 0 and shared.part_count <= 1:  # nearly always the last request
+                    session.active_ms = now_ms - ACTIVE_MS
+                self._outbox.send(sender, shared)
                 return clock
         return None
 
@@ -259,6 +285,12 @@ class ExchangeAnswers:
     def handle_over(self, sender: Address, session_id: int) -> None:
         """The asking node has ended its session."""
         self._sessions.pop((sender, session_id), None)
+
+    def handle_send_failed(self, to: Address, now_ms: int) -> None:
+        """``to`` may not hear the answers. Its sessions keep nobody waiting unless it continues them."""
+        for (opener, _), session in self._sessions.items():
+            if opener == to:
+                session.active_ms = min(session.active_ms, now_ms - ACTIVE_MS)
 
     def is_behind(self, sender: Address, session_id: int) -> bool:
         """True if the asking node of a session has missed a frontier."""
@@ -312,6 +344,10 @@ class ExchangeAnswers:
 
     # -- answers
 
+    def _parcel_for(self, request: Compare | Fetch) -> _Parcel:
+        bytes_max = self._tuning.batch_bytes_max
+        return _Parcel(self._tuning, min(request.bytes_max or bytes_max, bytes_max))
+
     def _compare(self, view: RangeView, request: Compare) -> Compared:
         if len(request.children) + len(request.rows) > COMPARED_RANGES_MAX:
             raise RemoteError(f"more than {COMPARED_RANGES_MAX} ranges to compare")
@@ -319,7 +355,7 @@ class ExchangeAnswers:
         for described in request.children:
             r = checked_range(described.prefix, described.bits)
             differing += [child for child, _ in view.differing_children(r, described.fingerprints)]
-        parcel = _Parcel(self._tuning, [], [])
+        parcel = self._parcel_for(request)
         lacked: list[int] = []
         earlier: list[int] = []
         for beside in view.lay_beside(request.rows):
@@ -363,7 +399,7 @@ class ExchangeAnswers:
         lacked += sorted(h for h, there in theirs.items() if len(mine.get(h, {})) < len(there))
 
     def _fetch(self, request: Fetch) -> Fetched:
-        parcel = _Parcel(self._tuning, [], [])
+        parcel = self._parcel_for(request)
         after: Key | None = Key(request.after) if request.after else None
         ranges = unpack_pairs(request.ranges)
         if len(ranges) > FETCH_WEIGHT_MAX:
@@ -372,6 +408,7 @@ class ExchangeAnswers:
             at = first
             while True:
                 rows_max = self._tuning.batch_rows_max + 1 - len(parcel.entries)  # one more shows a rest
+                rows_max = min(rows_max, parcel.bytes_max // SCANNED_ROW_BYTES + 2)
                 rows = self._store.scan_places(at, last, rows_max=rows_max, after=after)
                 added_count = self._fill(parcel, rows)
                 if added_count:

@@ -233,6 +233,9 @@ class AntiEntropy:
         for broken in self._broken.values():
             if broken.again_ms is not None and broken.again_ms <= now_ms:
                 broken.again_ms = None
+        current = self.current
+        if current is not None and current.is_unanswered(now_ms) and self._wanted.keys() - {current.peer}:
+            current.break_off()  # its peer is tried again later
         self.handle_progress(now_ms)
 
     def next_deadline_ms(self) -> int:

@@ -43,10 +43,11 @@ judges what it fetches, and gives a tombstone back for what is dead.
 
 This file is the session itself, from its opening to its end, and its clocks. Beside it: what an answer says
 of the differences (``protocol/exchanges/findings.py``), what is to be done about them and the requests that
-do it (``protocol/exchanges/agenda.py``), and the requests in flight (``protocol/exchanges/flight.py``).
+do it (``protocol/exchanges/agenda.py``), the requests in flight (``protocol/exchanges/flight.py``), and how
+many of them the link takes (``protocol/exchanges/window.py``).
 
-Invariant: a session that is not over always has a request in flight, a merge under way or is about to be
-opened.
+Invariant: a session that is not over always has a request in flight, has a merge under way, or waits for its
+turn under a bandwidth limit.
 """
 
 from collections.abc import Callable, Iterator
@@ -63,8 +64,9 @@ from kvgossip.model.ids import Address, Key, Kind, kind_of
 from kvgossip.model.verdict import DEAD, REPLACED
 from kvgossip.protocol.exchanges.agenda import Agenda, ReadRows
 from kvgossip.protocol.exchanges.findings import Findings, HashKey
-from kvgossip.protocol.exchanges.flight import OPENING_SEQUENCE, Flight, Request
+from kvgossip.protocol.exchanges.flight import Flight, Request
 from kvgossip.protocol.exchanges.range_view import RangeView
+from kvgossip.protocol.exchanges.window import UNLIMITED, PeerLink
 from kvgossip.protocol.exchanges.withholding import Withholding
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.base import Store
@@ -154,7 +156,7 @@ class Exchange:
         view = RangeView(store, snapshot.salt, rows_listed_max=tuning.rows_listed_max)
         self._agenda = Agenda(snapshot.session, store=store, load=load, view=view, tuning=tuning)
         self._findings = Findings(view, self._agenda, hash_key, tuning)
-        self._flight = Flight(peer, tuning=tuning, outbox=outbox, now_ms=now_ms)
+        self._flight = Flight(peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms)
         self._withholding = Withholding(is_peer_full)
         self._is_self_full = is_self_full
         self._may_take_clock = True
@@ -162,6 +164,8 @@ class Exchange:
         self._clock_parts = [encode_clock(part) for part in snapshot.clock.split(CLOCK_PART_REPLICAS)]
         self._clocks_differ = True
         self._part_index = 0
+        self._turn_ms: int | None = None
+        """When the bandwidth limit allows a request that is waiting."""
         self._flight.send(
             ExchangeOpen(
                 snapshot.session,
@@ -189,6 +193,10 @@ class Exchange:
         """True while the session fetches entries, or may still begin to."""
         return self.phase is Phase.SETTLING and self.found_difference
 
+    def is_unanswered(self, now_ms: int) -> bool:
+        """True if the opening has timed out, and nothing else has come from the peer either."""
+        return self.phase is Phase.OPENING and self._flight.is_silent(now_ms)
+
     @property
     def common_clock(self) -> NodeClock | None:
         """The clock that both nodes had committed at the opening; None unless complete with equal clocks.
@@ -199,7 +207,9 @@ class Exchange:
 
     # -- inputs
 
-    def handle_opened(self, opened: ExchangeOpened, now_ms: int, *, may_bring: bool = True) -> None:
+    def handle_opened(
+        self, opened: ExchangeOpened, now_ms: int, *, may_bring: bool = True, link: PeerLink = UNLIMITED
+    ) -> None:
         """The peer has answered with its root and, if the roots differ, its first level.
 
         With ``may_bring`` False (another exchange brings entries just now) a difference puts this one off.
@@ -215,6 +225,7 @@ class Exchange:
             self._end(Phase.PUT_OFF)
             return
         with self._broken_by_errors():
+            self._flight.take_opened(link, now_ms)
             self._take_opened(opened)
             self._advance(now_ms)
 
@@ -229,7 +240,7 @@ class Exchange:
         """
         if self.is_over or self.phase is Phase.OPENING:
             return None
-        request = self._flight.take_answered(answer.sequence, now_ms)
+        request = self._flight.take_answered(answer, now_ms)
         if request is None:
             return None
         with self._broken_by_errors():
@@ -265,33 +276,60 @@ class Exchange:
             self.phase = Phase.PUT_OFF if is_busy else Phase.BROKEN
 
     def handle_heard(self, now_ms: int) -> None:
-        """Any frame from the peer: it is alive and busy, so time-outs begin anew."""
+        """Any frame from the peer: it is alive and busy, so it is not given up soon."""
         self._flight.handle_heard(now_ms)
 
+    def handle_chunk_asked(self, key: Key, now_ms: int) -> None:
+        """The peer fetches a part of the large entry at ``key``."""
+        self._flight.handle_chunk_asked(key, now_ms)
+
+    def handle_connected(self, now_ms: int) -> None:
+        """There is a new connection with the peer."""
+        self._flight.handle_connected(now_ms)
+
+    def handle_send_failed(self) -> None:
+        """Frames for the peer were dropped. That ends an opening, because other peers are waiting."""
+        if self.phase is Phase.OPENING:
+            self._end(Phase.BROKEN)
+        self._flight.handle_send_failed()
+
+    def resume(self, now_ms: int) -> None:
+        """Send the requests that have waited for the bandwidth limit, if their turn has come.
+
+        Raises ``CorruptRowError``; the session is then broken.
+        """
+        if self.phase is Phase.SETTLING and self._turn_ms is not None and self._turn_ms <= now_ms:
+            with self._broken_by_errors():
+                self._advance(now_ms)
+
     def handle_timer(self, now_ms: int) -> None:
-        """Send again what was not answered; give up after ``exchange_tries_max`` sends into silence."""
+        """Look for lost requests, and give up a peer that does not answer."""
         if self.is_over:
             return
         if not self._flight.handle_timer(now_ms):
             self._end(Phase.BROKEN)
 
     def next_deadline_ms(self) -> int | None:
-        return None if self.is_over else self._flight.next_deadline_ms()
+        if self.is_over:
+            return None
+        deadline_ms = self._flight.next_deadline_ms()
+        return deadline_ms if self._turn_ms is None else min(deadline_ms, self._turn_ms)
 
     def check_invariants(self) -> None:
         self._flight.check_invariants()
-        assert self.is_over or not self._flight.is_empty, "a session that nothing will move again"
+        is_moved = not self._flight.is_empty or self._turn_ms is not None
+        assert self.is_over or is_moved, "a session that nothing will move again"
 
     # -- answers
 
     def _take_opened(self, opened: ExchangeOpened) -> None:
-        self._flight.end(OPENING_SEQUENCE)
         self._clocks_differ = opened.clock_hash != self._snapshot.clock_hash
         if opened.clock:
             self.is_peer_behind = not decode_clock(opened.clock).includes(self._snapshot.frontier.seen)
         self.phase = Phase.SETTLING
         if self.found_difference:
-            self._findings.take_opened(opened, row_count=self._snapshot.row_count)
+            stream_count = self._flight.window.requests_max
+            self._findings.take_opened(opened, row_count=self._snapshot.row_count, stream_count=stream_count)
 
     def _take_answer(
         self, request: Request, answer: ExchangeAnswer, now_ms: int
@@ -367,11 +405,18 @@ class Exchange:
 
     def _advance(self, now_ms: int) -> None:
         """Keep requests in flight while there is work; share clocks when there is none."""
+        window = self._flight.window
+        self._turn_ms = None
         while not self._flight.is_full:
             request = self._agenda.next_request(
-                self._flight.next_sequence, is_comparing=self._flight.is_comparing
+                self._flight.next_sequence,
+                is_comparing=self._flight.is_comparing,
+                batch_bytes=window.batch_bytes,
+                may_give=window.may_give(now_ms),
+                may_ask=window.may_ask(now_ms),
             )
             if request is None:
+                self._turn_ms = window.next_turn_ms(now_ms) if len(self._agenda) else None
                 break
             message, held = request
             if isinstance(message, Give):
@@ -379,6 +424,8 @@ class Exchange:
                 self._may_give_clock &= not self._withholding.has_withheld
             self._flight.send(message, now_ms, held)
         if not self._flight.is_empty or self.is_over or self.phase is Phase.SHARING:
+            return
+        if self._turn_ms is not None:
             return
         if not self._clocks_differ:
             self._end(Phase.COMPLETE)

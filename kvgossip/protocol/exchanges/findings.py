@@ -5,6 +5,7 @@ next exchange, or already travel as rumors. An answer that breaks the protocol r
 """
 
 from collections.abc import Callable
+from itertools import pairwise
 
 from kvgossip.config import Tuning
 from kvgossip.errors import RemoteError
@@ -24,8 +25,6 @@ from kvgossip.protocol.exchanges.ranges import (
 from kvgossip.store.base import HASH_MAX
 from kvgossip.wire.messages import Compared, ExchangeOpened, Fetch, Fetched, Given
 
-_STREAM_PARTS = 8
-
 HashKey = Callable[[Key], int]
 """The hash of a key, which is its place in the tree."""
 
@@ -39,14 +38,17 @@ class Findings:
         self._agenda = agenda
         self._tuning = tuning
 
-    def take_opened(self, opened: ExchangeOpened, *, row_count: int) -> None:
-        """The roots differ. ``row_count``: how many rows this node had at the opening."""
+    def take_opened(self, opened: ExchangeOpened, *, row_count: int, stream_count: int) -> None:
+        """The roots differ. ``row_count``: how many rows this node had at the opening.
+
+        An empty node copies ``stream_count`` ranges in parallel, each with one request at a time.
+        """
         if opened.row_count == 0:
             self._agenda.give(0, HASH_MAX)
         elif row_count == 0:
-            step = (HASH_MAX + 1) // _STREAM_PARTS
-            for at in range(0, HASH_MAX, step):
-                self._agenda.stream(at, at + step - 1)
+            bounds = [(HASH_MAX + 1) * index // stream_count for index in range(stream_count + 1)]
+            for first, end in pairwise(bounds):
+                self._agenda.stream(first, end - 1)
         else:
             self._descend(WHOLE, opened.fingerprints)
 

@@ -1,36 +1,57 @@
 """Requests in flight: what one session has asked and is not done with, and when to ask it again.
 
-When the peer has been silent for a time-out, all requests are sent again. After ``exchange_tries_max`` sends
-into silence the peer is given up. A peer that talks is alive and busy, so a request then waits longer before
-it is sent again. The time-out follows the time that answers take, because a narrow link needs more than the
-minimum.
+A timeout cannot tell a lost response from one that is still on a narrow link, and a needless retransmission
+makes that link slower yet. So after a timeout the session sends a *probe*, as TCP does (RFC 8985): an empty
+``Fetch`` or ``Give``, which every release answers. A connection keeps the order of these requests and of
+their responses. If the probe is answered and an earlier request is not, that request is lost, and only then
+is it sent again. The opening and the clocks are small, and are simply retransmitted.
 
-A peer may talk and still be out of reach: its frames come here, and ours do not get there. So it is also
-given up if it answers nothing for long, whatever else it says.
+Probes also keep the session alive at the peer while this node waits for its disk, for large entries or for
+its bandwidth limit.
+
+The peer is given up after ``exchange_tries_max`` timeouts in silence. A peer may also talk and still be out
+of reach: its frames arrive here, and ours do not get there. So its talk counts for nothing once a send has
+failed, and never for longer than ``UNANSWERED_MS_MAX``.
 
 Invariant: at most ``exchange_requests_max`` requests are unanswered or wait for their merge.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from math import inf
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
+from kvgossip.protocol.exchanges.window import LOCAL_REQUESTS, UNLIMITED, PeerLink, Reservation, Window
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.wire.messages import ClockShare, Compare, ExchangeOpen, ExchangeRequest
+from kvgossip.wire.messages import (
+    ClockShare,
+    Compare,
+    ExchangeAnswer,
+    ExchangeOpen,
+    ExchangeRequest,
+    Fetch,
+    Fetched,
+    Give,
+    Given,
+)
 
-TIMEOUT_MS_MAX = 16_000
-"""Twice what a batch takes at 256 kbit/s."""
-PATIENCE_TIMEOUTS = 5
-"""A request is sent again after this many time-outs although the peer talks: lost, not queued."""
-PATIENCE_MS_MAX = 40_000
+KEEPALIVE_MS = 1_500
+"""A session never stays quiet for longer. After twice this time, the peer would let other sessions begin."""
 UNANSWERED_MS_MAX = 60_000
-"""A peer that talks and answers no request for this long is given up. One that does not answer an opening,
-which is small, has ``TIMEOUT_MS_MAX``."""
+"""A peer that talks and answers nothing for this long is given up."""
+OPENING_MS_MAX = 16_000
+"""The same for an opening."""
 OPENING_SEQUENCE = 0
 OPENING_TRIES_MAX = 3
-"""How often an opening is sent. A peer that does not answer may be out of reach, and others are waiting."""
+"""How often an opening is sent into silence. The peer may be out of reach, and others are waiting."""
+SENDS_MAX = 32
+"""A peer that answers probes, and leaves one request unanswered this often, will never answer it."""
+SLOWEST_BYTES_PER_MS = 16
+"""Nothing else arrives while a batch does. Silence is excused for as long as that takes at 128 kbit/s."""
+OFFER_TIMEOUTS = 3
+"""A ``Give`` with a large entry is answered only after the peer has fetched that. It is not considered lost
+until the peer has requested no chunk for this many timeouts."""
+PROBES_MAX = 128
 
 Held = Mapping[int, Key]
 """The keys that this node has where an answer may bring entries, by hash; one key for each hash."""
@@ -42,28 +63,45 @@ class Request:
     """One request that is unanswered or, ``is_merging``, whose answer is on its way to the disk."""
 
     message: ExchangeOpen | ExchangeRequest
-    patience_ms: int
-    """How long it may stay unanswered while the peer talks. Doubled at each repeat, for slow links."""
-    patience_ends_ms: int
-    sent_ms: int
     held: Held
-    tries: int = 1
+    sent_ms: int
+    """When it was first sent."""
+    reservation: Reservation | None
+    """None for the opening and the clocks."""
+    probes_from: int
+    """Probes with this sequence number or a later one were sent after it."""
+    send_count: int = 1
+    was_lost: bool = False
+    """True if a probe showed that the previous copy was lost. The next timeout then does without a probe."""
     is_merging: bool = False
+
+    @property
+    def offered_keys(self) -> list[Key]:
+        return [offer.key for offer in self.message.offers] if isinstance(self.message, Give) else []
 
 
 class Flight:
     """The requests of one session, by sequence number."""
 
-    def __init__(self, peer: Address, *, tuning: Tuning, outbox: Outbox, now_ms: int) -> None:
+    def __init__(self, peer: Address, session: int, *, tuning: Tuning, outbox: Outbox, now_ms: int) -> None:
         self._peer = peer
+        self._session = session
         self._tuning = tuning
         self._outbox = outbox
         self._requests: dict[int, Request] = {}
-        self._deadline_ms = now_ms
-        self._timeout_ms = tuning.exchange_timeout_ms
+        self._probes: dict[int, int] = {}
+        """When each unanswered probe was sent."""
+        self._timeout_at_ms = now_ms
+        self._sent_ms = now_ms
         self._answered_ms = now_ms
         """When an answer came last, or when there was none to wait for."""
+        self._heard_ms = now_ms
+        self._fetching_until_ms = now_ms
+        """Until then the peer is assumed to be fetching the large entries that it was offered."""
+        self._has_send_failed = False
+        """True from a failed send until the next answer."""
         self.next_sequence = OPENING_SEQUENCE
+        self.window = Window(tuning, UNLIMITED, round_trip_ms=0)
 
     @property
     def is_empty(self) -> bool:
@@ -71,33 +109,59 @@ class Flight:
 
     @property
     def is_full(self) -> bool:
-        return len(self._requests) >= self._tuning.exchange_requests_max
+        if len(self._requests) >= self.window.requests_max or not self.window.has_room:
+            return True
+        return sum(request.is_merging for request in self._requests.values()) >= LOCAL_REQUESTS
 
     @property
     def is_comparing(self) -> bool:
         """True while an answer may name further differences."""
         return any(isinstance(request.message, Compare) for request in self._requests.values())
 
+    def is_silent(self, now_ms: int) -> bool:
+        """True if nothing has come from the peer for a whole timeout."""
+        return now_ms >= self._heard_ms + self._tuning.exchange_timeout_ms
+
     def send(self, message: ExchangeOpen | ExchangeRequest, now_ms: int, held: Held = NONE_HELD) -> None:
         """Send a message that was built with ``next_sequence``."""
-        # Small answers overtake bulk: if the peer talks but has not sent one, our request was lost.
-        timeouts = 1 if isinstance(message, ExchangeOpen | ClockShare) else PATIENCE_TIMEOUTS
-        patience_ms = timeouts * self._tuning.exchange_timeout_ms
-        if all(request.is_merging for request in self._requests.values()):
-            self._answered_ms = now_ms
-        self._requests[self.next_sequence] = Request(message, patience_ms, now_ms + patience_ms, now_ms, held)
+        if not self._unanswered():
+            self._answered_ms = self._heard_ms = now_ms
+            self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
+        is_small = isinstance(message, ExchangeOpen | ClockShare)
+        reservation = None if is_small else self.window.reserve(message, now_ms)  # type: ignore[arg-type]
+        request = Request(message, held, now_ms, reservation, probes_from=self.next_sequence)
+        self._requests[self.next_sequence] = request
         self.next_sequence += 1
-        self._deadline_ms = now_ms + self._timeout_ms
-        self._outbox.send(self._peer, message)
+        self._transmit(message, now_ms)
+        if request.offered_keys:
+            bandwidth = self.window.bandwidth
+            self._expect_fetching(now_ms if bandwidth is None else max(now_ms, bandwidth.sent.paid_ms))
 
-    def take_answered(self, sequence: int, now_ms: int) -> Request | None:
-        """The request of an answer, which ``end`` removes later; None if the answer is late or doubled."""
-        request = self._requests.get(sequence)
+    def take_opened(self, link: PeerLink, now_ms: int) -> None:
+        """The opening was answered."""
+        opening = self._requests.pop(OPENING_SEQUENCE)
+        self.window = Window(self._tuning, link, round_trip_ms=now_ms - opening.sent_ms)
+        self._note_answer(now_ms)
+
+    def take_answered(self, answer: ExchangeAnswer, now_ms: int) -> Request | None:
+        """The request of an answer, which ``end`` removes later.
+
+        None if the answer is late, duplicated or that to a probe.
+        """
+        probed_ms = self._probes.pop(answer.sequence, None)
+        if probed_ms is not None:
+            self._note_answer(now_ms)
+            self._resend_lost(answer, probed_ms, now_ms)
+            return None
+        request = self._requests.get(answer.sequence)
         if request is None or request.is_merging:
             return None
-        self._learn_timeout(request, now_ms)
-        self._answered_ms = now_ms
-        self._deadline_ms = now_ms + self._timeout_ms
+        self._note_answer(now_ms)
+        self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
+        if request.reservation is not None:
+            is_sample = request.send_count == 1 and not request.offered_keys
+            took_ms = now_ms - request.sent_ms if is_sample else None
+            self.window.release(request.reservation, request.message, answer, took_ms=took_ms, now_ms=now_ms)
         return request
 
     def end(self, sequence: int) -> bool:
@@ -105,54 +169,108 @@ class Flight:
         return self._requests.pop(sequence, None) is not None
 
     def handle_heard(self, now_ms: int) -> None:
-        """Any frame from the peer: it is alive and busy, so time-outs begin anew."""
-        self._deadline_ms = now_ms + self._timeout_ms
+        """Any frame from the peer: it is alive, so answers may just be waiting in its queue."""
+        if not self._has_send_failed:
+            self._heard_ms = now_ms
+
+    def handle_chunk_asked(self, key: Key, now_ms: int) -> None:
+        """The peer fetches a large entry. If this session offered it, that is progress."""
+        if any(key in request.offered_keys for request in self._requests.values()):
+            self._note_answer(now_ms)
+            self._expect_fetching(now_ms)
+
+    def handle_send_failed(self) -> None:
+        self._has_send_failed = True
+
+    def handle_connected(self, now_ms: int) -> None:
+        """There is a new connection: find out at once what was lost with the old one."""
+        if self._is_settling:
+            self._timeout_at_ms = min(self._timeout_at_ms, now_ms)
 
     def handle_timer(self, now_ms: int) -> bool:
-        """Send again what was not answered. False if the peer is given up."""
-        is_opening = OPENING_SEQUENCE in self._requests
-        if now_ms >= self._gives_up_ms():
+        """Probe or retransmit, if that is due. False if the peer is given up."""
+        unanswered = self._unanswered()
+        if unanswered and now_ms >= self._gives_up_ms(unanswered):
             return False
-        is_silent = now_ms >= self._deadline_ms
-        if is_silent:
-            self._deadline_ms = now_ms + self._timeout_ms
-            if not is_opening:  # an opening and its answer are small
-                self._timeout_ms = min(2 * self._timeout_ms, TIMEOUT_MS_MAX)
-        for request in self._requests.values():
-            if request.is_merging or not (is_silent or now_ms >= request.patience_ends_ms):
-                continue
-            if is_silent:
-                request.tries += 1
+        if unanswered and now_ms >= self._timeout_at_ms:
+            self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
+            oldest = unanswered[0]
+            if oldest.reservation is None or oldest.was_lost:
+                self._resend(oldest, now_ms, was_lost=False)
             else:
-                request.patience_ms = min(2 * request.patience_ms, PATIENCE_MS_MAX)
-            tries_max = self._tuning.exchange_tries_max
-            if request.tries > (min(tries_max, OPENING_TRIES_MAX) if is_opening else tries_max):
-                return False
-            request.patience_ends_ms = now_ms + request.patience_ms
-            self._outbox.send(self._peer, request.message)
-        return True
+                self._probe(unanswered, now_ms)
+        elif self._is_settling and now_ms >= self._sent_ms + KEEPALIVE_MS:
+            self._probe(unanswered, now_ms)
+        return all(request.send_count <= SENDS_MAX for request in unanswered if request.reservation)
 
     def next_deadline_ms(self) -> int:
-        patience = [r.patience_ends_ms for r in self._requests.values() if not r.is_merging]
-        return int(min([self._deadline_ms, self._gives_up_ms(), *patience]))
+        unanswered = self._unanswered()
+        deadlines = [self._timeout_at_ms, self._gives_up_ms(unanswered)] if unanswered else []
+        if self._is_settling:
+            deadlines.append(self._sent_ms + KEEPALIVE_MS)
+        return min(deadlines)
 
     def check_invariants(self) -> None:
         assert len(self._requests) <= self._tuning.exchange_requests_max
+        assert len(self._probes) <= PROBES_MAX
 
-    def _gives_up_ms(self) -> float:
-        """When the peer is given up if it answers nothing more; never while all wait for this node's disk."""
-        if all(request.is_merging for request in self._requests.values()):
-            return inf
-        limit_ms = TIMEOUT_MS_MAX if OPENING_SEQUENCE in self._requests else UNANSWERED_MS_MAX
-        return self._answered_ms + limit_ms
+    @property
+    def _is_settling(self) -> bool:
+        """True between the opening and the clocks, each of which is alone in flight."""
+        return all(request.reservation is not None for request in self._requests.values())
 
-    def _learn_timeout(self, request: Request, now_ms: int) -> None:
-        """Adapt the time-out to what an answer takes.
+    def _unanswered(self) -> list[Request]:
+        return [request for request in self._requests.values() if not request.is_merging]
 
-        On a narrow link a batch takes longer than the minimum. With too short a time-out, the link would fill
-        with repeated answers. As in TCP (Karn, Partridge 1987), only a request that was sent once shows how
-        long its answer takes.
-        """
-        least_ms = self._tuning.exchange_timeout_ms
-        learnt_ms = 2 * (now_ms - request.sent_ms) if request.tries == 1 else self._timeout_ms // 2
-        self._timeout_ms = max(least_ms, min(learnt_ms, TIMEOUT_MS_MAX))
+    def _note_answer(self, now_ms: int) -> None:
+        self._answered_ms = self._heard_ms = now_ms
+        self._has_send_failed = False
+
+    def _expect_fetching(self, from_ms: int) -> None:
+        until_ms = from_ms + OFFER_TIMEOUTS * self._tuning.exchange_timeout_ms
+        self._fetching_until_ms = max(self._fetching_until_ms, until_ms)
+
+    def _gives_up_ms(self, unanswered: list[Request]) -> int:
+        """When the peer is given up if nothing more comes from it."""
+        tries, limit_ms = self._tuning.exchange_tries_max, UNANSWERED_MS_MAX
+        if OPENING_SEQUENCE in self._requests:
+            tries, limit_ms = min(tries, OPENING_TRIES_MAX), OPENING_MS_MAX
+        silence_ms = tries * self._tuning.exchange_timeout_ms
+        if not self._has_send_failed:
+            reservations = [request.reservation for request in unanswered if request.reservation]
+            largest = max((max(r.request_bytes, r.batch_bytes) for r in reservations), default=0)
+            silence_ms += largest // SLOWEST_BYTES_PER_MS
+        return min(self._heard_ms + silence_ms, self._answered_ms + limit_ms)
+
+    def _probe(self, unanswered: list[Request], now_ms: int) -> None:
+        """A ``Give`` travels in another queue than the other requests, so it needs a probe of its own."""
+        self._send_probe(Fetch(self._session, self.next_sequence, b"", b""), now_ms)
+        if any(isinstance(request.message, Give) for request in unanswered):
+            self._send_probe(Give(self._session, self.next_sequence, (), ()), now_ms)
+
+    def _send_probe(self, probe: Fetch | Give, now_ms: int) -> None:
+        if len(self._probes) == PROBES_MAX:
+            del self._probes[next(iter(self._probes))]
+        self._probes[probe.sequence] = now_ms
+        self.next_sequence += 1
+        self._transmit(probe, now_ms)
+
+    def _resend_lost(self, answer: ExchangeAnswer, probed_ms: int, now_ms: int) -> None:
+        """Retransmit the requests whose answers would have arrived before this answer to a probe."""
+        for request in self._unanswered():
+            is_same_queue = isinstance(answer, Given if isinstance(request.message, Give) else Fetched)
+            if not is_same_queue or request.reservation is None or answer.sequence < request.probes_from:
+                continue
+            if not request.offered_keys or probed_ms >= self._fetching_until_ms:
+                self._resend(request, now_ms, was_lost=not request.offered_keys)
+                self._timeout_at_ms = now_ms + self._tuning.exchange_timeout_ms
+
+    def _resend(self, request: Request, now_ms: int, *, was_lost: bool) -> None:
+        request.send_count += 1
+        request.was_lost = was_lost
+        request.probes_from = self.next_sequence
+        self._transmit(request.message, now_ms)
+
+    def _transmit(self, message: ExchangeOpen | ExchangeRequest, now_ms: int) -> None:
+        self._sent_ms = now_ms
+        self._outbox.send(self._peer, message)

@@ -4,7 +4,7 @@ from argparse import ArgumentTypeError
 
 import pytest
 
-from kvgossip.cli.flags.bandwidth import bytes_per_s
+from kvgossip.cli.flags.bandwidth import bytes_per_s, bytes_per_s_or_off
 
 
 @pytest.mark.parametrize(
@@ -38,3 +38,7 @@ def test_a_bandwidth_without_a_clear_unit_is_rejected_with_examples(text: str) -
 def test_a_bandwidth_out_of_range_is_rejected_with_the_range(text: str) -> None:
     with pytest.raises(ArgumentTypeError, match="between 1B/s and 1000GB/s"):
         bytes_per_s(text)
+
+
+def test_a_limit_can_be_switched_off() -> None:
+    assert [bytes_per_s_or_off(text) for text in ("off", "0", "8kbit")] == [0, 0, 1_000]

@@ -393,3 +393,17 @@ def test_several_urls_may_be_an_array_and_no_message_has_their_password(
     file = write('url = ["http://a", "http://ops:secret@b"]\n')
     assert printed(capfd, "get", "--config", file)["url"] == f'"http://a,http://***@b"  # file {file}'
     assert "secret" not in refusal(capfd, "get", "--config", write('url = ["http://ops:secret@b", 1]\n'))
+
+
+def test_the_repair_bandwidth_takes_a_unit_as_a_flag_a_variable_and_a_key(
+    capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    assert printed(capfd, "serve")["repair_bytes_per_s"].startswith("0 ")
+    file = tmp_path / "kvgossip.toml"
+    file.write_text('repair_bandwidth = "500kB/s"\n')
+    assert printed(capfd, "serve", "--config", str(file))["repair_bytes_per_s"].startswith("500000 ")
+    monkeypatch.setenv("KVGOSSIP_REPAIR_BANDWIDTH", "2Mbit")
+    assert printed(capfd, "serve")["repair_bytes_per_s"].startswith("250000 ")
+    assert printed(capfd, "serve", "--repair-bandwidth", "off")["repair_bytes_per_s"].startswith("0 ")
+    assert main(["serve", "--repair-bandwidth", "1kbit"]) == 2
+    assert "8kbit" in capfd.readouterr().err

@@ -253,6 +253,14 @@ def test_a_silent_peer_does_not_keep_the_others_waiting_for_ever() -> None:
     assert hand.schedule.broken_count >= 1
 
 
+def test_an_unanswered_opening_gives_way_to_a_wanted_peer_after_one_timeout() -> None:
+    hand = Hand(A, B)
+    hand.schedule.want(A, 0)
+    hand.schedule.want(B, 0)
+    hand.schedule.handle_timer(Tuning().exchange_timeout_ms)
+    assert hand.begun == [A, B]
+
+
 def test_who_is_out_of_reach_does_not_keep_those_waiting_that_would_answer() -> None:
     """Seed 494: nine of ten members are alive, say others, and out of this node's reach."""
     far = [Address(f"far{i}:1") for i in range(9)]

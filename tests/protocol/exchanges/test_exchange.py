@@ -15,7 +15,6 @@ from kvgossip.model.mv import MvEntry, Sibling
 from kvgossip.model.stamp import Stamp
 from kvgossip.model.value import Value
 from kvgossip.protocol.exchanges.exchange import Exchange, Phase
-from kvgossip.protocol.exchanges.flight import PATIENCE_TIMEOUTS
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.protocol.stores import (
@@ -416,29 +415,61 @@ def asked_to_compare(a: Side, b: Side) -> Exchange:
     return exchange
 
 
-def test_time_outs_begin_anew_with_every_frame_of_the_peer() -> None:
+def test_a_timeout_sends_a_probe_and_a_request_is_repeated_only_if_that_overtakes_it() -> None:
     a, b = Side(1), Side(2)
     exchange = asked_to_compare(a, b)
-    exchange.handle_heard(900)
+    exchange.handle_heard(900)  # rumors must not keep the exchange waiting
+    assert exchange.next_deadline_ms() == 1_000
     exchange.handle_timer(1_000)
-    assert a.outbox.take() == []
-    exchange.handle_timer(1_900)
-    assert len(a.outbox.take()) == 1
+    [(_, probe)] = a.outbox.take()
+    assert probe == m.Fetch(exchange.session, 2, b"", b"")
+    b.receive(a.address, encoded(probe), 1_000)
+    [(_, answer)] = b.outbox.take()
+    for _ in range(2):
+        a.receive(b.address, encoded(answer), 1_000)
+    assert [type(message) for _, message in a.outbox.take()] == [m.Compare]
 
 
-def test_a_lost_request_is_sent_again_although_the_peer_keeps_talking() -> None:
-    """Its rumors must not keep the exchange waiting for ever."""
+def test_a_give_is_not_repeated_because_a_probe_in_another_queue_has_overtaken_it() -> None:
+    a, b = Side(1), Side(2)
+    a.put("x")
+    exchange = a.open(b)
+    wire = Wire(a, b)
+    wire.step()
+    wire.step()
+    [(_, give)] = a.outbox.take()
+    exchange.handle_timer(1_000)
+    repeats = []
+    for _, probe in a.outbox.take():
+        b.receive(a.address, encoded(probe), 1_000)
+        [(_, answer)] = b.outbox.take()
+        a.receive(b.address, encoded(answer), 1_000)
+        repeats.append((type(probe), [message for _, message in a.outbox.take()]))
+    assert repeats == [(m.Fetch, []), (m.Give, [give])]
+
+
+def test_a_new_connection_is_probed_at_once() -> None:
     a, b = Side(1), Side(2)
     exchange = asked_to_compare(a, b)
-    due_ms = PATIENCE_TIMEOUTS * a.tuning.exchange_timeout_ms
-    for now_ms in range(0, due_ms, 100):
-        exchange.handle_heard(now_ms)
-        exchange.handle_timer(now_ms)
-        assert a.outbox.take() == []
-    assert exchange.next_deadline_ms() == due_ms
-    exchange.handle_timer(due_ms)
-    assert [type(message) for _, message in a.outbox.take()] == [m.Compare]
-    exchange.check_invariants()
+    exchange.handle_connected(200)
+    assert exchange.next_deadline_ms() == 200
+
+
+def test_a_request_that_is_never_answered_ends_the_session_although_probes_are() -> None:
+    a, b = Side(1), Side(2)
+    exchange = asked_to_compare(a, b)
+    wire = Wire(a, b, drops=lambda message: isinstance(message, m.Compare))
+    assert wire.run(exchange) is Phase.BROKEN
+    assert wire.now_ms <= 60_000
+
+
+def test_after_a_failed_send_a_peer_that_only_talks_is_given_up_like_a_silent_one() -> None:
+    a, b = Side(1), Side(2)
+    exchange = asked_to_compare(a, b)
+    exchange.handle_send_failed()
+    assert not exchange.is_over, "a new connection may resume it"
+    talk_on(a, exchange, a.tuning.exchange_tries_max * a.tuning.exchange_timeout_ms + 100)
+    assert exchange.phase is Phase.BROKEN
 
 
 def test_an_opening_is_sent_again_after_a_second_although_the_peer_keeps_talking() -> None:
@@ -457,16 +488,17 @@ def test_a_peer_that_talks_is_not_given_up_however_long_an_answer_takes() -> Non
     exchange = asked_to_compare(a, b)
     sends = talk_on(a, exchange, 50_000)
     assert not exchange.is_over
-    assert 2 <= sends <= 8, "the waits double, so a slow link is not filled with copies"
+    assert sends
+    assert all(isinstance(sent, m.Fetch) and not sent.ranges for sent in sends), "only probes"
 
 
-def talk_on(a: Side, exchange: Exchange, ms: int) -> int:
-    """The peer talks for ``ms``, and answers nothing. Returns how often it is asked meanwhile."""
-    sends = 0
+def talk_on(a: Side, exchange: Exchange, ms: int) -> list[m.Message]:
+    """The peer talks for ``ms``, and answers nothing. Returns what it is sent meanwhile."""
+    sends = []
     for now_ms in range(0, ms, 100):
         exchange.handle_heard(now_ms)
         exchange.handle_timer(now_ms)
-        sends += len(a.outbox.take())
+        sends += [message for _, message in a.outbox.take()]
         if exchange.is_over:
             break
     return sends

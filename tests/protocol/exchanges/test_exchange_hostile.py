@@ -324,3 +324,28 @@ def test_no_clock_is_taken_over_that_is_later_than_what_was_compared() -> None:
         assert b.outbox.take() == [(a.address, m.ExchangeOver(5, is_busy=False))]
     b.answers.handle_timer(ACTIVE_MS + SESSION_IDLE_MS)
     assert b.answers._given_way == {}
+
+
+def test_a_peer_that_cannot_be_reached_keeps_nobody_waiting_until_it_continues() -> None:
+    a, b = pair()
+    open_session(a, b)
+    assert b.answers.is_receiving(1)
+    b.answers.handle_send_failed(a.address, 1)
+    assert not b.answers.is_receiving(1)
+    b.answers.handle_request(a.address, m.Give(9, 1, (), ()), 2)
+    assert b.answers.is_receiving(2)
+
+
+def test_a_finished_session_makes_room_at_once_and_a_lack_of_room_only_puts_a_peer_off() -> None:
+    a, b, c = Side(1), Side(2, tuning=with_tuning(exchange_sessions_max=1)), Side(3)
+    a.put("x")
+    exchange = a.open(b)
+    Wire(a, b).run(exchange)
+    assert exchange.phase is Phase.COMPLETE
+    root = b.store.tree.root
+    for session in (2, 3):  # only the clocks differ
+        opening = m.ExchangeOpen(session, 0, root.sum, root.row_count, 0)
+        b.answers.handle_open(c.address, opening, 1, may_receive=True)
+    first, second = (message for _, message in b.outbox.take())
+    assert isinstance(first, m.ExchangeOpened)
+    assert second == m.ExchangeOver(3, is_busy=True)
