@@ -43,10 +43,12 @@ from kvgossip.sim.checkers.preconditions_hold import PreconditionsHold
 from kvgossip.sim.checkers.read_your_writes import ReadYourWrites
 from kvgossip.sim.checkers.watchers_see_all import WatchersSeeAll
 from kvgossip.sim.checkers.whole_before_serving import WholeBeforeServing
+from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
 from kvgossip.sim.checkers.writes_supersede import WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
 from kvgossip.sim.clients.accountants import Accountants
 from kvgossip.sim.clients.archivists import Archivists
+from kvgossip.sim.clients.steady_writes import write_steadily
 from kvgossip.sim.clients.visitors import Visitors
 from kvgossip.sim.clients.watchers import Watchers
 from kvgossip.sim.clients.workload import Workload, draw_habits, make_keys
@@ -99,6 +101,7 @@ CHECKERS: tuple[type[Checker], ...] = (
     LeavingHandsOver,
     ChangesAddUp,
     AllHaveIt,
+    WritesCrossOnce,
 )
 
 NODE_COUNTS = (*(3,) * 25, *(4,) * 8, *(5,) * 3, 6, 7, 9, 15)
@@ -182,6 +185,8 @@ class Report:
     """From the heal of the core until its nodes answer all reads alike. None in results of older versions."""
     reads_s: float | None = None
     """The same for all nodes, from the heal of all."""
+    crossings: float | None = None
+    """How often a write in steady state crossed into each other zone, on average. None without zones."""
 
 
 def run_seed(seed: int, write_trace: Callable[[str], None] | None = None) -> Report:
@@ -222,7 +227,7 @@ class Simulation:
         drawn = -(-WRITES_MIN // client_count) + rng.randrange(20)
         self._writes_each = drawn if case.writes_each is None else case.writes_each
         self._clients = clients
-        keys = make_keys(rng.choice((4, 8, 16, 30, KEYS_MAX)))
+        self._keys = keys = make_keys(rng.choice((4, 8, 16, 30, KEYS_MAX)))
         self._workload = Workload(
             self.cluster,
             self._rng,
@@ -320,6 +325,8 @@ class Simulation:
         self._reads_us = self._time_reads(self.cluster.nodes)
         self._settled_us = self._scheduler.now_us
         self._trace.note(self._settled_us, "world", "settled")
+        if self._layout is not None and self._has_converged(self.cluster.nodes):
+            write_steadily(self.cluster, self._keys, self._rng("steady writes"))
         self._scheduler.run_until(max(self._settled_us + QUIET_US, RUN_US))
         self._wait_for(self.cluster.nodes)  # they may just be forgetting something, one after the other
         self._judge()
@@ -490,6 +497,9 @@ class Simulation:
             zone_count=len({node.zone for node in self.cluster.nodes if node.zone}),
             core_reads_s=self._core_reads_us / SECOND,
             reads_s=self._reads_us / SECOND,
+            crossings=next(
+                (c.crossings for c in self.cluster.checkers if isinstance(c, WritesCrossOnce)), None
+            ),
         )
 
 

@@ -54,6 +54,7 @@ class Totals:
         self._core_reads_s: list[float] = []
         self._reads_s: list[float] = []
         self._zoned_count = 0
+        self._crossings: list[float] = []
 
     @property
     def broken_count(self) -> int:
@@ -73,6 +74,8 @@ class Totals:
             self._core_reads_s.append(report.core_reads_s)
             self._reads_s.append(report.reads_s)
         self._zoned_count += report.zone_count > 0
+        if report.crossings is not None:
+            self._crossings.append(round(report.crossings, 2))
         self._counts["writes"] += report.operation_count
         self._counts["concurrent"] += report.concurrent_count
         self._counts["conditional"] += report.conditional_count
@@ -91,12 +94,14 @@ class Totals:
         )
         counts = ", ".join(f"{count} {name}" for name, count in self._counts.items())
         untested = [fault.value for fault in Fault if not self.seeds_with[fault]]
+        crossings = _spread_text(_spread(self._crossings)) if self._crossings else "not measured"
         hours = self._simulated_s / 3_600
         return (
             f"injected, in how many seeds: {faults or 'nothing'}\n"
             f"untested, because no seed reached them: {', '.join(untested) or 'none'}\n"
             f"{counts}\n"
-            f"{self._zoned_count} of {self.seed_count} seeds had zones\n"
+            f"{self._zoned_count} of {self.seed_count} seeds had zones;"
+            f" crossings of a write into each other zone in steady state: {crossings}\n"
             f"seconds after the heal of the core: {_agreement(self._core_s, self._core_reads_s)}\n"
             f"seconds after the heal of all: {_agreement(self._settled_s, self._reads_s)}\n"
             f"{hours:.1f} simulated hours, {self._simulated_s / max(real_s, 0.001):.0f} in one of real time\n"
@@ -105,7 +110,7 @@ class Totals:
 
     def figures(self, command: str, where: Figures, real_s: float) -> Figures:
         """The sums as JSON. ``where``: the machine and the commit."""
-        reads = {"core_reads_s": self._core_reads_s, "reads_s": self._reads_s}
+        spreads = {"core_reads_s": self._core_reads_s, "reads_s": self._reads_s, "crossings": self._crossings}
         return {
             "command": command,
             "environment": where,
@@ -122,7 +127,7 @@ class Totals:
             "core_settled_s": _spread(self._core_s),
             "settled_s": _spread(self._settled_s),
             "seeds_with_zones": self._zoned_count,
-            **{name: _spread(values) for name, values in reads.items() if values},
+            **{name: _spread(values) for name, values in spreads.items() if values},
         }
 
 
@@ -175,6 +180,11 @@ def _optional_lines(figures: Figures) -> list[str]:
     if figures.get("seeds_with_zones"):
         lines.append(
             f"* Seeds with two or three zones, connected by slow links: {figures['seeds_with_zones']}."
+        )
+    if "crossings" in figures:
+        crossings = _spread_text(figures["crossings"])
+        lines.append(
+            f"* Mean crossings of a write into each other zone in steady state, by seed: {crossings}."
         )
     return lines
 

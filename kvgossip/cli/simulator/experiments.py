@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 FOLDER = "docs/experiments"
 PAGE = "docs/experiments/README.md"
 NODES = "10,100,1000,10000,100000"
+ZONES_MAX = 8
 OF_NODES = {
     "partition": (
         "6,12,24",
@@ -66,6 +67,19 @@ def add_actions(actions: Commands) -> None:
             help=f"cluster sizes (default: {nodes})",
         )
         _add_common(parser, partial(run_of_nodes, name))
+    crossings = actions.add_parser(
+        "crossings",
+        help="count how many copies of an entry cross between zones",
+        epilog="example: kvgossip sim crossings --zones 2,3",
+    )
+    crossings.add_argument(
+        "--zones",
+        type=_zone_counts,
+        default=(2, 3),
+        metavar="N,N",
+        help="the numbers of zones, each of three nodes (default: 2,3)",
+    )
+    _add_common(crossings, run_crossings, seeds_default="5")
     demers = actions.add_parser(
         "demers",
         help="reproduce tables 1 to 3 of Demers et al. (1987) with kvgossip's gossip code",
@@ -121,6 +135,14 @@ def run_of_nodes(name: str, arguments: argparse.Namespace) -> ExitCode:
     return _conduct(arguments, name, name, command, lambda pool: sweep.sweep(module.run, tasks, pool))
 
 
+def run_crossings(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.sim.experiments import crossings, sweep
+
+    tasks = crossings.tasks(arguments.zones, arguments.seeds or crossings.SEEDS)
+    command = f"kvgossip sim crossings --zones {','.join(map(str, arguments.zones))}"
+    return _conduct(arguments, "crossings", "crossings", command, partial(sweep.sweep, crossings.run, tasks))
+
+
 def run_demers(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.sim.experiments import demers
 
@@ -150,12 +172,16 @@ def run_report(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK
 
 
-def _add_common(parser: argparse.ArgumentParser, run: Callable[[argparse.Namespace], ExitCode]) -> None:
+def _add_common(
+    parser: argparse.ArgumentParser,
+    run: Callable[[argparse.Namespace], ExitCode],
+    seeds_default: str = "20, or fewer for very large clusters",
+) -> None:
     parser.add_argument(
         "--seeds",
         type=int,
         metavar="N",
-        help="the number of seeds per setting (default: 20, or fewer for very large clusters)",
+        help=f"the number of seeds per setting (default: {seeds_default})",
     )
     parser.add_argument(
         "-j", "--jobs", type=int, default=1, metavar="N", help="the number of worker processes (default: 1)"
@@ -175,6 +201,14 @@ def _add_folder(parser: argparse.ArgumentParser) -> None:
 
 def _sizes(text: str) -> tuple[int, ...]:
     return tuple(map(int, text.split(",")))
+
+
+def _zone_counts(text: str) -> tuple[int, ...]:
+    if not all(part.isdecimal() and 2 <= int(part) <= ZONES_MAX for part in text.split(",")):
+        raise argparse.ArgumentTypeError(
+            f"expected numbers from 2 to {ZONES_MAX}, such as 2,3, but got {text!r}"
+        )
+    return _sizes(text)
 
 
 def _conduct(

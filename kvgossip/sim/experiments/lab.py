@@ -16,7 +16,7 @@ from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.fault import Fault, Injected
-from kvgossip.sim.world.network import Link, SimNetwork
+from kvgossip.sim.world.network import Line, Link, SimNetwork
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS, Scheduler
 from kvgossip.sim.world.trace import Trace
@@ -32,7 +32,16 @@ CALM_MS = 12_000
 class Lab:
     """A cluster that has been up for a while."""
 
-    def __init__(self, node_count: int, seed: int, tuning: Tuning | None = None) -> None:
+    def __init__(
+        self,
+        node_count: int,
+        seed: int,
+        tuning: Tuning | None = None,
+        *,
+        zones: Sequence[str] = (),
+        line: Line | None = None,
+    ) -> None:
+        """``zones``: the zone of each node, if they have any. ``line``: what connects any two zones."""
         self._seed = seed
         self._tuning = tuning or Tuning()
         self.rng = self._make_rng("experiment")
@@ -43,9 +52,11 @@ class Lab:
         self.network = SimNetwork(
             self.scheduler, self._make_rng("network"), self.cluster.deliver, self.injected
         )
+        self.network.line = line
         self.cluster.build(self.network, (), ())
         for number in range(node_count):
-            self.add_node(number, [_address(other) for other in range(SEED_COUNT) if other != number])
+            seeds = [_address(other) for other in range(SEED_COUNT) if other != number]
+            self.add_node(number, seeds, zones[number] if zones else "")
         self.nodes = self.cluster.nodes
         for node in self.nodes:
             self.cluster.start(node)
@@ -96,7 +107,7 @@ class Lab:
         self.network.cut(links, Fault.PARTITION)
         return partial(self.network.mend, links, Fault.PARTITION)
 
-    def add_node(self, number: int, seeds: Sequence[Address]) -> SimNode:
+    def add_node(self, number: int, seeds: Sequence[Address], zone: str = "") -> SimNode:
         """Add a node with an empty disk, without starting it."""
         name = f"n{number}"
         self.cluster.ledger.add_node(name, None)
@@ -109,7 +120,7 @@ class Lab:
         )
         rng = self._make_rng(f"node {number}")
         node = SimNode(
-            name, _address(number), tuple(seeds), self._tuning, self._secret, SimClock(), disk, rng
+            name, _address(number), tuple(seeds), self._tuning, self._secret, SimClock(), disk, rng, zone=zone
         )
         self.cluster.add(node)
         return node

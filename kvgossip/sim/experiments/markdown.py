@@ -1,4 +1,4 @@
-"""Results as Markdown tables: a line for each setting, with the mean of each figure and its band."""
+"""Results as Markdown tables: a line for each setting, with each figure's mean or median and its band."""
 
 from collections.abc import Sequence
 
@@ -26,9 +26,10 @@ def number(value: float) -> str:
 
 
 def with_band(sample: Sample) -> str:
+    center = number(sample.mean if sample.median is None else sample.median)
     if sample.low == sample.high:
-        return number(sample.mean)
-    return f"{number(sample.mean)} ({number(sample.low)}–{number(sample.high)})"
+        return center
+    return f"{center} ({number(sample.low)}–{number(sample.high)})"
 
 
 def _cells(row: Row) -> list[str]:

@@ -144,6 +144,23 @@ def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
         panel.grid(alpha=0.3)
 
 
+def draw_crossings(result: Result, axes: "Sequence[Axes]") -> None:
+    """Draw a bar for each median, with the band of its seeds."""
+    panel, names, width = axes[0], list(result.rows[0].figures), 0.8 / len(result.rows)
+    for index, row in enumerate(result.rows):
+        samples = [row.figures[name] for name in names]
+        x = [place - 0.4 + (index + 0.5) * width for place in range(len(names))]
+        label = "+".join([str(row.setting["nodes per zone"])] * int(row.setting["zones"])) + " nodes"
+        panel.bar(
+            x, [s.median or 0.0 for s in samples], width, color=COLOURS[2 * index % len(COLOURS)], label=label
+        )
+        panel.vlines(x, [s.low for s in samples], [s.high for s in samples], color="black")
+    panel.axhline(1, color="gray", linestyle="--", label="minimum")
+    panel.set_xticks(range(len(names)), names)
+    panel.set(title="traffic between zones", ylabel="copies of an entry per zone")
+    panel.legend(fontsize=8, loc="lower right")
+
+
 def draw_loss(result: Result, axes: "Sequence[Axes]") -> None:
     for row, colour in zip(result.rows, COLOURS, strict=False):
         band(axes[0], row.curves["share that lacks it"], colour, f"{row.setting['loss, %']} %")
@@ -192,6 +209,7 @@ PLOTS: dict[str, tuple[Draw, int]] = {
     "whole": (draw_whole, 1),
     "demers": (draw_demers, 3),
     "partition": (draw_partition, 2),
+    "crossings": (draw_crossings, 1),
     "loss": (draw_loss, 2),
     "detect": (draw_detect, 1),
 }

@@ -12,7 +12,12 @@ from pathlib import Path
 from kvgossip.sim.experiments import files
 from kvgossip.sim.experiments.markdown import result_table
 from kvgossip.sim.experiments.report_demers import demers_section
-from kvgossip.sim.experiments.report_faults import detect_section, loss_section, partition_section
+from kvgossip.sim.experiments.report_faults import (
+    crossings_section,
+    detect_section,
+    loss_section,
+    partition_section,
+)
 from kvgossip.sim.experiments.report_spread import claims_section, many_section, spread_section, whole_section
 from kvgossip.sim.experiments.result import Result, ResultError
 
@@ -44,7 +49,7 @@ HEAD = """# Gossip experiments
 
 These experiments measure gossip in large clusters, in simulated time. `kvgossip sim report` generates this
 page from their JSON results, and each section gives the command that produced them. Figures are means over
-all seeds. The range in parentheses contains 90% of the seeds, and is shaded in the plots.
+all seeds, unless stated. The range in parentheses contains 90% of the seeds, and is shaded in the plots.
 
 The terms and metrics are those of Demers et al. (1987), who call an update that is being gossiped a *rumor*:
 
@@ -74,6 +79,7 @@ SECTIONS: tuple[tuple[tuple[str, ...], Callable[..., str]], ...] = (
     (("whole-fanout-2", "spread-fanout-2"), whole_section),
     (("demers",), demers_section),
     (("partition",), partition_section),
+    (("crossings",), crossings_section),
     (("loss",), loss_section),
     (("detect",), detect_section),
 )

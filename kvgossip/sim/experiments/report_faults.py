@@ -1,8 +1,10 @@
-"""The sections on whole clusters in simulated milliseconds: a partition, loss, and a crash."""
+"""The sections on whole clusters in simulated milliseconds: a partition, zones, loss, and a crash."""
 
+from kvgossip.sim.experiments import crossings
 from kvgossip.sim.experiments.markdown import number, result_table
 from kvgossip.sim.experiments.partition import CUT_S
 from kvgossip.sim.experiments.result import Result
+from kvgossip.sim.world.scheduler import MS
 
 
 def partition_section(result: Result) -> str:
@@ -18,6 +20,26 @@ is down, so the first pair reconnects sooner in a larger cluster. The two sides 
 anti-entropy and spread them by gossip. In 19 of 20 seeds, the cluster converges within {number(worst)} ms.
 Simulated connections reopen immediately. Real TCP behind a packet filter takes longer, as the benchmarks on
 real processes show.
+
+{result_table(result)}"""
+
+
+def crossings_section(result: Result) -> str:
+    worst = max(sample.median or 0.0 for row in result.rows for sample in row.figures.values())
+    round_trip_ms, mbit = 2 * crossings.LINE.delay_us // MS, crossings.LINE.bytes_per_s // 125_000
+    per_second = 1_000 // crossings.STEADY_PAUSE_MS
+    return f"""## Traffic between zones
+
+Full replicas with default settings run in zones. Any two zones are connected by one link of {mbit} Mbit/s
+with a round-trip time of {round_trip_ms} ms, which all their nodes share. The table shows how many copies of
+an entry cross into each zone that lacks it, whether by gossip or by anti-entropy. One copy is the minimum.
+
+* **Steady state:** random nodes make {crossings.STEADY_WRITES} writes, {per_second} per second.
+* **Heal:** the zones are cut off from each other and declare each other down. All nodes then write, and the
+  links are restored. `keys` is the total number of these writes.
+* **First copy:** all nodes of the last zone start at the same time with empty disks, and copy `keys` keys.
+
+The figures are medians, of which the highest is {number(worst)} (target: at most 1.1).
 
 {result_table(result)}"""
 

@@ -9,7 +9,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from math import sqrt
-from statistics import fmean, stdev
+from statistics import fmean, median, stdev
 from typing import Any
 
 from kvgossip.errors import KvGossipError
@@ -34,6 +34,8 @@ class Sample:
     """The standard error of the mean."""
     low: float
     high: float
+    median: float | None = None
+    """Only for experiments that report medians. Tables then show it instead of the mean."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,10 +69,16 @@ class Result:
     rows: tuple[Row, ...]
 
 
-def summarize(values: Sequence[float]) -> Sample:
+def summarize(values: Sequence[float], *, with_median: bool = False) -> Sample:
     error = stdev(values) / sqrt(len(values)) if len(values) > 1 else 0.0
     ordered = sorted(values)
-    return Sample(fmean(values), error, _quantile(ordered, LOW), _quantile(ordered, HIGH))
+    return Sample(
+        fmean(values),
+        error,
+        _quantile(ordered, LOW),
+        _quantile(ordered, HIGH),
+        median(values) if with_median else None,
+    )
 
 
 def summarize_curves(curves: Sequence[Sequence[float]], step: float) -> Curve:

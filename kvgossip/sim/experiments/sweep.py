@@ -18,6 +18,8 @@ class Outcome:
     figures: dict[str, float]
     curves: dict[str, Sequence[float]] = field(default_factory=dict)
     curve_step: float = 1.0
+    wants_medians: bool = False
+    """True if the figures are to be reported as medians rather than means."""
 
 
 Run = Callable[[Setting, int], Outcome]
@@ -40,7 +42,10 @@ def sweep(run: Run, tasks: Iterable[Task], pool: Executor | None = None) -> Iter
 
 def make_row(setting: Setting, outcomes: Sequence[Outcome]) -> Row:
     first = outcomes[0]
-    figures = {name: summarize([o.figures[name] for o in outcomes]) for name in first.figures}
+    figures = {
+        name: summarize([o.figures[name] for o in outcomes], with_median=first.wants_medians)
+        for name in first.figures
+    }
     curves = {
         name: summarize_curves([o.curves[name] for o in outcomes], first.curve_step) for name in first.curves
     }

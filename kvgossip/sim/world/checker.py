@@ -124,6 +124,9 @@ class Checker:
         ``live``: the nodes that it knows to be alive.
         """
 
+    def on_steady_write(self, node: str, value: Value) -> None:
+        """A client is about to write this unique value, in a cluster that has long been free of faults."""
+
     def on_read(self, node: str, key: Key, entry: Register | None) -> None:
         """A node showed an entry to a client."""
 

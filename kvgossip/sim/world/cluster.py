@@ -93,7 +93,8 @@ class Cluster:
         """Add a new node, without starting it."""
         self.nodes.append(node)
         self._by_address[node.address] = node
-        self.network.zones[node.address] = node.zone
+        if node.zone:
+            self.network.zones[node.address] = self.ledger.zones[node.name] = node.zone
 
     def up_nodes(self) -> list[SimNode]:
         return [node for node in self.nodes if node.is_up]

@@ -70,6 +70,8 @@ class Ledger:
     """The disks by the name of their node, and the writes by dot."""
 
     def __init__(self) -> None:
+        self.zones: dict[str, str] = {}
+        """The zone of each node; empty in a run without zones."""
         self.disks: dict[str, DiskView] = {}
         self.writes: dict[Dot, DiskWrite] = {}
         """As they first became durable at the node that issued them."""

@@ -1,0 +1,84 @@
+"""A write crosses once into each other zone, because links between zones are the slow and costly ones.
+
+In steady state this is exact: a write is pushed into each other zone once, and never back into its own. The
+exception is a write that an anti-entropy round meets while it is still on its way. Each other zone may then
+send it twice, once in that round and once in a push.
+
+Under faults no number is promised, because a push is repeated until it is acknowledged. What always holds is
+that gossip stays within its zone: a node pushes a key into another zone only if it has written that key, or
+has been sent it by anti-entropy.
+"""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from kvgossip.model.ids import Key
+from kvgossip.model.kv import KvEntry
+from kvgossip.model.value import Value
+from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.frames import FrameContents
+from kvgossip.sim.world.history import History
+from kvgossip.sim.world.ledger import Ledger
+from kvgossip.wire.messages import RumorPush
+
+RACED_COPIES_MAX = 2
+"""How often one zone may send a write to another one if an anti-entropy round has met that write."""
+
+
+@dataclass(slots=True)
+class _SteadyWrite:
+    zone: str
+    copies: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """How often it was sent from one zone to another."""
+    is_raced: bool = False
+    """True once an anti-entropy round has carried it."""
+
+
+class WritesCrossOnce(Checker):
+    def __init__(self, history: History, ledger: Ledger) -> None:
+        super().__init__(history, ledger)
+        self._may_push: set[tuple[str, Key]] = set()
+        self._steady: dict[Value, _SteadyWrite] = {}
+
+    @property
+    def crossings(self) -> float | None:
+        """The mean number of copies of a write per other zone in steady state; None without such writes."""
+        due_count = len(self._steady) * (len(set(self._ledger.zones.values())) - 1)
+        return sum(write.copies.total() for write in self._steady.values()) / due_count if due_count else None
+
+    def on_steady_write(self, node: str, value: Value) -> None:
+        self._steady[value] = _SteadyWrite(self._ledger.zones[node])
+
+    def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
+        zones = self._ledger.zones
+        if not zones:
+            return
+        is_push, is_crossing = contents.name == RumorPush.__name__, zones[node] != zones[to]
+        if not is_push:
+            self._may_push.update((to, key) for key, _ in (*contents.entries, *contents.digests))
+        for key, entry in contents.entries:
+            if is_push and is_crossing:
+                self._check_sender(node, key, to)
+            value = entry.value if isinstance(entry, KvEntry) else None
+            if value is not None and (write := self._steady.get(value)) is not None:
+                write.is_raced |= not is_push
+                if is_crossing:
+                    self._count_copy(write, zones[node], zones[to], f"{node} sends {value.body!r} to {to}")
+
+    def _check_sender(self, node: str, key: Key, to: str) -> None:
+        if (node, key) in self._may_push:
+            return
+        if not any(operation.node == node for operation in self._history.of_key(key)):
+            raise self.fail(
+                f"{node} forwards {key!r}, which it has only from gossip, to {to} in another zone"
+            )
+        self._may_push.add((node, key))
+
+    def _count_copy(self, write: _SteadyWrite, source: str, target: str, what: str) -> None:
+        write.copies[source, target] += 1
+        limit = RACED_COPIES_MAX if write.is_raced else int(source == write.zone)
+        if write.copies[source, target] > limit:
+            raise self.fail(
+                f"{what} in steady state: that is copy {write.copies[source, target]} from zone {source} to"
+                f" zone {target} of a write in zone {write.zone}, and {limit} are allowed"
+            )
