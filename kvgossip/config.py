@@ -47,7 +47,8 @@ LOG_SINCE = 5
 HANDOVER_SINCE = 6
 """Who tells this or more answers a node that leaves, and asks which writes it holds."""
 BACKLOG_SINCE = 6
-"""A node with at least this feature level postpones anti-entropy while a peer announces more of a backlog."""
+"""A node with at least this feature level postpones anti-entropy while a peer announces more of a backlog,
+and can fetch several large entries over a slow link without letting them time out."""
 GATEWAYS_SINCE = 6
 """Nodes that advertise at least this number replicate between zones through gateways."""
 PACING_SINCE = 6

@@ -90,7 +90,7 @@ class Dispatch:
             case m.RumorPull():
                 self._rumors.handle_pull(sender, now_ms)
             case m.ChunkAsk():
-                self._spreading.handle_fetching(sender, now_ms)
+                self._spreading.handle_fetching(sender, message.key, now_ms)
                 self._exchanges.handle_chunk_asked(sender, message.key, now_ms)
                 self._machines.chunks.answer(sender, message, self._machines.store.get, now_ms)
             case m.Chunk():

@@ -49,6 +49,7 @@ class Exchanges:
         *,
         forgetting: Forgetting,
         is_healing: Callable[[int], bool],
+        is_delivering: Callable[[Address, int, int], bool],
         is_full: IsFull,
         handle_equal: HandleEqual,
         admission: Admission,
@@ -68,6 +69,7 @@ class Exchanges:
         self._frontiers = frontiers
         self._forgetting = forgetting
         self._is_healing = is_healing
+        self._is_delivering = is_delivering
         self._is_full = is_full
         self._admission = admission
         self._limits = limits
@@ -114,7 +116,10 @@ class Exchanges:
             case m.ExchangeOpen():
                 root = self._store.tree.root
                 is_equal = (root.sum, root.row_count) == (message.root, message.row_count)
-                is_routed = is_equal or self.zones.may_accept(sender, now.monotonic_ms)
+                is_routed = is_equal or (
+                    not self._would_repeat_gossip(sender, message.row_count, now.monotonic_ms)
+                    and self.zones.may_accept(sender, now.monotonic_ms)
+                )
                 if not (is_routed and self._may_compare(sender, message, now.monotonic_ms)):
                     self._outbox.send(sender, m.ExchangeOver(message.session, is_busy=True))
                     return
@@ -132,8 +137,11 @@ class Exchanges:
                 exchange = self._current(sender, message.session)
                 if exchange is not None:
                     self._store.tree.expect(message.row_count)
-                    is_receiving = self._answers.is_receiving(now.monotonic_ms)
-                    may_bring = not is_receiving and self.zones.may_continue(sender, now.monotonic_ms)
+                    may_bring = (
+                        not self._answers.is_receiving(now.monotonic_ms)
+                        and not self._would_repeat_gossip(sender, message.row_count, now.monotonic_ms)
+                        and self.zones.may_continue(sender, now.monotonic_ms)
+                    )
                     link = self._limits.link_to(sender)
                     exchange.handle_opened(message, now.monotonic_ms, may_bring=may_bring, link=link)
                     if exchange.may_bring:
@@ -298,6 +306,10 @@ class Exchanges:
     def _is_busy(self, now_ms: int) -> bool:
         """True while an exchange of this node's own must wait."""
         return self._forgetting.is_removing or self._is_healing(now_ms) or self._answers.is_receiving(now_ms)
+
+    def _would_repeat_gossip(self, peer: Address, row_count: int, now_ms: int) -> bool:
+        """True if an exchange with ``peer``, which has ``row_count`` rows, would send a burst twice."""
+        return self._is_delivering(peer, self._store.tree.root.row_count - row_count, now_ms)
 
     def _may_compare(self, sender: Address, opening: m.ExchangeOpen, now_ms: int) -> bool:
         """True if this node and ``sender`` have forgotten the same, or ``sender`` knows that it has not.

@@ -159,6 +159,7 @@ class Machines:
             frontiers,
             forgetting=forgetting,
             is_healing=spreading.is_healing,
+            is_delivering=spreading.is_delivering,
             is_full=lambda address: is_full(peers, address),
             handle_equal=self._handle_equal,
             admission=admission,

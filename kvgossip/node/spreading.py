@@ -97,6 +97,10 @@ class Spreading:
             now_ms
         )
 
+    def is_delivering(self, peer: Address, lacked_count: int, now_ms: int) -> bool:
+        """True while the ``lacked_count`` entries that ``peer`` lacks are on their way over a slow link."""
+        return self._log.is_delivering(peer, lacked_count, now_ms)
+
     def counters(self) -> dict[str, int]:
         rumors, log = self._rumors, self._log
         return {
@@ -180,6 +184,7 @@ class Spreading:
             self._across.set_map(self._zones, now_ms)
         far = self._zones.far
         self._rumors.set_targets([peer.address for peer in self._zones.near] if far else targets)
+        self._rumors.serial_peers = {p.member.peer for p in live if p.member.features < BACKLOG_SINCE}
         self._live_count = len(targets)
         if not self._may_log or far or len(targets) > self._tuning.own_fanout:
             self._held.members = NOT_ALL
@@ -219,8 +224,9 @@ class Spreading:
         was_silent |= self._across.handle_heard(sender, now_ms)
         return self._rumors.handle_heard(sender, now_ms) or was_silent
 
-    def handle_fetching(self, sender: Address, now_ms: int) -> None:
-        """``sender`` has asked for a chunk of a large entry."""
+    def handle_fetching(self, sender: Address, key: Key, now_ms: int) -> None:
+        """``sender`` has asked for a chunk of the large entry at ``key``."""
+        self._rumors.handle_fetching(sender, key, now_ms)
         self._across.handle_fetching(sender, now_ms)
 
     def handle_send_failed(self, to: Address, now_ms: int) -> None:

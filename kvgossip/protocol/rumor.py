@@ -152,10 +152,6 @@ class RumorMonger:
     def is_hot(self, key: Key) -> bool:
         return key in self._hot
 
-    def is_offering(self, address: Address) -> bool:
-        """True while ``address`` is fetching a large entry that this node has offered."""
-        return any(p.to == address and p.is_large and p.is_being_fetched for p in self._pushes.values())
-
     # -- inputs
 
     def hurry(self, now_ms: int) -> None:

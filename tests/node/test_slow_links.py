@@ -1,10 +1,13 @@
 """Large values, bursts and backlogs over slow links: the link is filled, and nothing is sent twice."""
 
+from dataclasses import replace
+
 import pytest
 
-from kvgossip.config import Tuning
+from kvgossip.config import FEATURES, Tuning
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Write
+from kvgossip.wire.messages import RumorPush
 from tests.node.hand import Hand, kv, roots, run, with_tuning
 from tests.node.slow_links import SlowLinks
 
@@ -57,6 +60,26 @@ def test_large_values_fill_a_fast_link_with_a_long_round_trip() -> None:
     SlowLinks(hands, mbit=100).run_until(lambda: entry_count(two) == 10, 2_500)
 
 
+def test_a_large_value_is_offered_once_however_long_its_transfer_takes() -> None:
+    one, two = hands = cluster(tuning=with_tuning(exchange_interval_ms=600_000))
+    write(one, 1, bytes(1_000_000))
+    SlowLinks(hands, mbit=0.256).run_until(lambda: entry_count(two) == 1, 40_000)
+    assert one.replica.status().counters["rumors_sent"] == 1
+
+
+@pytest.mark.parametrize(("features", "offer_count"), [(5, 1), (FEATURES, 3)])
+def test_an_earlier_release_is_offered_one_large_value_at_a_time(features: int, offer_count: int) -> None:
+    one, _ = cluster()
+    machines = one.replica._machines
+    (peer,) = machines.peers.membership.table.live()
+    peer.member = replace(peer.member, features=features)
+    machines.spreading.handle_members(one.ms)
+    write(one, 3, bytes(1_000_000))
+    one.advance(50)
+    pushes = [message for message in one.take_messages() if isinstance(message, RumorPush)]
+    assert sum(len(push.offers) for push in pushes) == offer_count
+
+
 def test_a_transfer_that_fails_is_logged_and_resumes_where_it_stopped() -> None:
     one, two = hands = cluster()
     write(one, 1, bytes(1_000_000))
@@ -84,8 +107,10 @@ def test_a_backlog_crosses_a_narrow_link_once(mbit: float, writer_count: int) ->
     assert 2_000 <= links.entries[hands[-1].address] <= COPIES_MAX * 2_000
 
 
-def test_a_burst_of_writes_crosses_a_narrow_link_once() -> None:
-    one, two = hands = cluster(tuning=with_tuning(exchange_interval_ms=2_000))
+@pytest.mark.parametrize("writer", [0, 1])
+def test_a_burst_of_writes_crosses_a_narrow_link_once(writer: int) -> None:
+    hands = cluster(tuning=with_tuning(exchange_interval_ms=2_000))
+    one, two = hands[writer], hands[1 - writer]
     write(one, 3_000)
     links = SlowLinks(hands, mbit=1)
     links.run_until(lambda: entry_count(two) == 3_000, 20_000)

@@ -507,9 +507,9 @@ def test_offers_do_not_time_out_while_the_peer_fetches_the_first_of_them() -> No
         hand.monger.handle_fetching(A, kv("x"), now_ms)
         hand.outbox.backlog.note_frame(A, 64 << 10, now_ms)
         assert hand.timer(now_ms + 1_000) == []
-    assert hand.monger.is_offering(A)
-    hand.monger.handle_timer(80_000)
-    assert not hand.monger.is_offering(A)
+    repeated = hand.timer(80_000) + hand.timer(81_000)
+    assert hand.monger.handle_heard(A, 81_000), "both offers time out once the peer stops fetching"
+    assert repeated == []
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
