@@ -9,8 +9,8 @@ too. So whenever a node wants an exchange with a peer in another zone, for whate
 
 A node that receives many entries from another zone then syncs with each peer in its own zone.
 
-The router only delays and redirects exchanges, and every delay is limited. In a cluster with one zone it
-allows everything, sends nothing and draws no random numbers.
+The router only delays and redirects exchanges, and a route that fails is replaced by another. In a cluster
+with one zone it allows everything, sends nothing and draws no random numbers.
 """
 
 from collections.abc import Callable
@@ -33,6 +33,9 @@ REJOIN_TIMEOUTS = 3
 multiples of ``exchange_timeout_ms``."""
 UNKNOWN_ZONE_TIMEOUTS = 2
 """How long a gateway waits to learn of a zone that it is asked to sync with."""
+MEMORY_TIMEOUTS = 10
+"""A failure is remembered for one periodic round, but at least for this long. Otherwise the first unreachable
+peer would be eligible again by the time the second one has failed, and the third would never be tried."""
 ASK_JITTER_MS = 50
 """How much the delays of two ``GatewayAsk`` messages may differ."""
 RELAYS_MAX = 4
@@ -59,7 +62,8 @@ class ZoneRouter:
         self._want_at = want_at
         self._map = ZoneMap()
         self._reservations = Reservations(tuning)
-        self._reachability = Reachability(tuning.exchange_interval_ms, rng)
+        memory_ms = max(tuning.exchange_interval_ms, MEMORY_TIMEOUTS * self._timeout_ms)
+        self._reachability = Reachability(memory_ms, rng)
         self._delegation = Delegation(tuning, outbox, want_at, self._handle_outcome)
         self._bypassed: set[str] = set()
         """The zones for which this node bypasses its gateway, until it has synced or tried every node."""
@@ -142,8 +146,8 @@ class ZoneRouter:
             return True
         if self._reservations.is_blocked(peer, now_ms):
             return False
-        if not (peer.knows_gateways and self._read_me().is_bootstrapped):
-            return True
+        if not (peer.knows_gateways and self._read_me().is_healthy):
+            return True  # a node whose disk has failed can answer, but cannot sync with its gateway
         if self._find_delegate(now_ms) is not None and now_ms >= self._accepts_until_ms.get(peer.zone, 0):
             self._delegate(peer.zone, now_ms)
             self._delegation.handle_contact(peer.zone, now_ms)
@@ -229,7 +233,9 @@ class ZoneRouter:
         if peer.zone in self._map.far:
             self._failed_ms[peer.zone] = max(self._opened_ms, now_ms - self._timeout_ms)
             self._try_another(peer.zone, now_ms)
-        elif self._map.near and self._reachability.choose(self._map.near, now_ms) is None:
+        elif address == self._find_delegate(now_ms) or (
+            self._map.near and self._reachability.choose(self._map.near, now_ms) is None
+        ):
             self._bypass_any(now_ms)
 
     def handle_merged(self, sender: Address, session: int, *, is_bulk: bool, now_ms: int) -> None:
@@ -299,9 +305,12 @@ class ZoneRouter:
     # -- as another node
 
     def _find_delegate(self, now_ms: int) -> Address | None:
-        """The gateway that exchanges on this node's behalf; None if this node does so itself."""
+        """The gateway that exchanges on this node's behalf; None if this node does so itself.
+
+        If no node of a zone is healthy, its gateway may be unable to store or request anything.
+        """
         gateway = self._map.own_gateway(self._read_me())
-        delegate = gateway.address if gateway is not None and gateway.knows_gateways else None
+        delegate = gateway.address if gateway and gateway.knows_gateways and gateway.is_healthy else None
         void = self._delegation.set_gateway(delegate)
         self._want_zones([zone for zone in void if zone in self._map.far], now_ms)
         return delegate
@@ -323,7 +332,7 @@ class ZoneRouter:
             self._want_at(gateway.address, now_ms)
 
     def _bypass_any(self, now_ms: int) -> None:
-        """This node cannot reach its own zone, so another zone is its only way to sync."""
+        """This node cannot reach its gateway, or no neighbor at all, so it syncs with another zone."""
         members = [member for zone in self._map.far.values() for member in zone]
         address = self._reachability.choose(members, now_ms)
         peer = None if address is None else self._map.find(address)

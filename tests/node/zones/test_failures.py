@@ -3,9 +3,11 @@
 import pytest
 
 from kvgossip.config import Tuning
+from kvgossip.errors import OutcomeUnknownError
 from kvgossip.node.contract.results import Left
 from kvgossip.node.contract.status import Copies
 from kvgossip.node.copies import Goal, Part
+from kvgossip.node.vital_signs import Vitals
 from tests.node.hand import kv, with_tuning
 from tests.node.zones.sites import Sites, named
 
@@ -66,9 +68,9 @@ def test_a_single_link_between_any_two_nodes_is_enough(bridge: str) -> None:
     sites.run(15_000)
     one, other = bridge.split()
     sites.cuts -= {(one, other), (other, one)}
-    print("TOOK", sites.wait(sites.are_equal, 2 * INTERVAL_MS))
+    sites.wait(sites.are_equal, 2 * INTERVAL_MS)
     sites.write("a2", ["later"])
-    print("TOOK", sites.wait(sites.are_equal, 3 * INTERVAL_MS))
+    sites.wait(sites.are_equal, 3 * INTERVAL_MS)
 
 
 def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> None:
@@ -76,7 +78,30 @@ def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> Non
     sites.cut("a3", "a1 a2")
     for name in ("a2", "a3", "b2"):
         sites.write(name, [name])
-    print("TOOK", sites.wait(sites.are_equal, 3 * INTERVAL_MS))
+    sites.wait(sites.are_equal, 3 * INTERVAL_MS)
+
+
+def test_a_zone_that_is_split_in_two_syncs_through_another() -> None:
+    """Random choices almost never fall on another zone here, and each node still reaches a neighbor."""
+    sites = Sites("a1 a2 a3 a4 b1", tuning=with_tuning(cross_zone_share=0.001, suspicion_mult=600))
+    sites.cut("a1 a2", "a3 a4")
+    sites.write("a2", ["k"])
+    sites.wait(sites.are_equal, 3 * INTERVAL_MS)
+
+
+def test_a_zone_without_a_healthy_node_does_not_depend_on_its_gateway() -> None:
+    sites = Sites("a1 a2 b1", tuning=with_tuning(suspicion_mult=60))
+    broken, stalled = sites["a1"], sites["a2"]
+    broken.put(kv("never stored"), b"")
+    broken.replica.handle_commit_failed(broken.commits.pop(0), OutcomeUnknownError("io"), broken.now)
+    broken.replica.handle_vitals(Vitals(0, 0, 0), broken.now)
+    stalled.replica.handle_vitals(Vitals(0, 0, 0, ("loop-stalled",)), stalled.now)
+    broken.pump()
+    stalled.pump()
+    sites.run(3_000)
+    sites.drops = lambda sender, receiver, name: name == "RumorPush"
+    [key] = sites.write("b1", ["k"])
+    sites.wait(lambda: "a2" in sites.holders(key), 3 * INTERVAL_MS)
 
 
 def test_two_zones_that_cannot_reach_each_other_sync_through_a_third() -> None:
@@ -84,7 +109,7 @@ def test_two_zones_that_cannot_reach_each_other_sync_through_a_third() -> None:
     sites.cut("a1 a2", "c1 c2")
     for name in ("a2", "c2"):
         sites.write(name, [name])
-    print("TOOK", sites.wait(sites.are_equal, 3 * INTERVAL_MS))
+    sites.wait(sites.are_equal, 3 * INTERVAL_MS)
 
 
 def test_a_new_node_copies_from_another_zone_if_it_cannot_reach_its_own() -> None:
@@ -93,6 +118,16 @@ def test_a_new_node_copies_from_another_zone_if_it_cannot_reach_its_own() -> Non
     sites.wait(sites.are_equal)
     sites.cut("b2", "b1 a2")
     sites.start("b2")
+    sites.wait(sites.are_equal, INTERVAL_MS)
+
+
+def test_a_new_node_gets_past_unreachable_sources_although_periodic_rounds_are_frequent() -> None:
+    sites = Sites("a1 b1 b2 b3", tuning=with_tuning(exchange_interval_ms=1_000, suspicion_mult=600))
+    sites.write("a1", named("k", 50))
+    sites.wait(sites.are_equal)
+    sites.cut("b4", "b1 b2 b3")
+    sites.drops = lambda sender, receiver, name: (sender, receiver, name) == ("a1", "b4", "ExchangeOpen")
+    sites.start("b4")
     sites.wait(sites.are_equal, INTERVAL_MS)
 
 
@@ -140,7 +175,7 @@ def test_a_session_that_waits_for_a_missed_write_gets_it_through_the_gateway() -
         reader.pump()
         return "b3" in sites.holders(key)
 
-    print("TOOK", sites.wait(has_arrived, 2_000))
+    sites.wait(has_arrived, 2_000)
 
 
 @pytest.mark.parametrize("names", ["a1 b1 b2 b3", "a1 a2 b1 b2"])
