@@ -166,9 +166,13 @@ class DialledSocket(ClientWebSocketResponse):
         """None if the connection was lost at once."""
 
     def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
+        _abort(self.transport)
         self._answer.close()  # else aiohttp keeps the connection, and complains when it finds that out
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        with _unless_closed():
+            return super().get_extra_info(name, default)
+        return default
 
     @property
     def tcp_socket(self) -> tcp.Socket | None:
@@ -193,8 +197,12 @@ class AcceptedSocket(web.WebSocketResponse):
             self.headers[HELLO_HEADER] = _HELLO_ACCEPTED
 
     def abort(self) -> None:
-        if self.request.transport is not None:
-            self.request.transport.abort()
+        _abort(self.request.transport)
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        with _unless_closed():
+            return super().get_extra_info(name, default)
+        return default
 
     @property
     def tcp_socket(self) -> tcp.Socket | None:
@@ -407,7 +415,7 @@ class PeerListener:
             await self._listening.settle(0)
         for connection, timer in self._opening.items():
             timer.cancel()
-            _abort(connection)
+            _abort(connection.transport)
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._server.shutdown(timeout=CLOSE_TIMEOUT_S)
@@ -425,7 +433,7 @@ class PeerListener:
             self._forget(connection)
             self._openings_failed += 1
             # Not at once: of connections that are accepted in one turn, the first have no transport yet.
-            asyncio.get_running_loop().call_soon(_abort, connection)
+            asyncio.get_running_loop().call_soon(lambda: _abort(connection.transport))
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         sock = AcceptedSocket(request)
@@ -482,6 +490,15 @@ def _what_answers(error: WSServerHandshakeError) -> str:
     return f"the server there is not a kvgossip node (HTTP status {error.status}); correct the address"
 
 
-def _abort(connection: web.RequestHandler) -> None:
-    if connection.transport is not None:
-        connection.transport.abort()
+def _abort(transport: asyncio.Transport | None) -> None:
+    if transport is not None:
+        with _unless_closed():
+            transport.abort()
+
+
+def _unless_closed() -> suppress:
+    """Ignore the error of a TLS transport that was closed by both sides.
+
+    asyncio detaches such a transport from its connection, after which its methods raise ``AttributeError``.
+    """
+    return suppress(AttributeError)

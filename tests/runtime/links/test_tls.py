@@ -315,3 +315,27 @@ def test_a_port_that_is_open_to_other_machines_is_a_loud_warning(host: str, is_t
         assert ("port-is-open" in node.logged()) == is_told
 
     run(main())
+
+
+@pytest.mark.parametrize("run", [run, asyncio.run])
+@pytest.mark.parametrize("is_dialler_first", [False, True])
+def test_a_link_that_the_peer_has_closed_can_be_closed_and_queried(
+    tmp_path: Path, run: Callable[[Coroutine[None, None, None]], None], is_dialler_first: bool
+) -> None:
+    """This happens when nodes stop together. asyncio's TLS transport is unusable after a second close."""
+
+    async def main() -> None:
+        async with Peer(tls=tls(tmp_path, "a")) as one, Peer(tls=tls(tmp_path, "b")) as two:
+            one.send(two, b"there")
+            await until(lambda: bool(two.received))
+            peers = [one.transport._peers[two.address], two.transport._peers[one.address]]
+            links = [peer.link for peer in peers if peer.link is not None]
+            first, second = links if is_dialler_first else reversed(links)
+            await first.close()
+            await until(lambda: all(peer.link is None for peer in peers))
+            await second.close()
+            await first.close()
+            await until(lambda: first.ends is None and second.ends is None)
+            assert (first.round_trip_s, second.round_trip_s) == (None, None)
+
+    run(main())
