@@ -56,7 +56,7 @@ test-package: setup ## the package, built and installed from each of its forms; 
 	$(BIN)/python -m pytest -m package tests/packaging
 
 test-faults-long: setup ## SIGKILL at each of 200 write system calls, 200 flipped bits; about 25 minutes
-	$(BIN)/python -m pytest -m faults_long -rs tests/faults
+	$(BIN)/python -m pytest -m faults_long --timeout 0 -rs tests/faults
 
 gate: setup format lint types ## check formatting, lint and types
 

@@ -17,7 +17,7 @@ image=$(TAG=${TAG:-kvgossip-tested} docker/build.sh --no-registry)
 tools=$(mktemp -d "${TMPDIR:-/var/tmp}/kvgossip-tools-XXXXXX")
 trap 'rm -rf --one-file-system "$tools"' EXIT
 ${PIP:-python3 -m pip} install --quiet --disable-pip-version-check --target "$tools" \
-    --only-binary :all: --python-version 3.13 pytest pytest-xdist hypothesis trustme django
+    --only-binary :all: --python-version 3.13 pytest pytest-timeout pytest-xdist hypothesis trustme django
 
 # As root, who can read a checkout of any owner; the network is the container's own loopback.
 docker run --rm --init --no-healthcheck --network none --user root --workdir /src --entrypoint python \

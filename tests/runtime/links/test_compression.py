@@ -137,12 +137,13 @@ def test_other_tasks_get_a_turn_between_large_frames() -> None:
         async with Peer(policy=ALWAYS) as one, Peer() as two:
             one.send(two)
             await until(lambda: len(two.frames) == 1)
-            for _ in range(5):
-                one.send(two, TEXT, is_bulk=True)
+            for number in range(5):  # the send queue drops a copy of a frame that is still waiting
+                one.send(two, TEXT + b"%d" % number, is_bulk=True)
             seen = set()
-            while len(two.frames) < 6:
-                seen.add(one.transport.counters()["frames_sent"])
-                await asyncio.sleep(0)
+            async with asyncio.timeout(60):
+                while len(two.frames) < 6:
+                    seen.add(one.transport.counters()["frames_sent"])
+                    await asyncio.sleep(0)
             assert seen >= {2, 3, 4, 5}
 
     run(main())
