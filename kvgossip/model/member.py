@@ -32,6 +32,10 @@ TAG_VALUE_CHARS_MAX = 64
 TROUBLES_MAX = 8
 """Troubles that a member tells at a time."""
 TROUBLE_CHARS_MAX = 32
+STARTING = "starting"
+"""The trouble of an empty member that does not know yet whether its cluster holds data."""
+DATA_INCOMPLETE = "data-incomplete"
+"""The trouble of a member that has not finished copying the cluster's data."""
 STOPPING = "stopping"
 """The trouble of a member that has begun to leave."""
 TEXT_BYTES_MAX = 3 << 10

@@ -29,7 +29,6 @@ from kvgossip.node.members.leaving import Leaving
 from kvgossip.node.members.myself import Myself
 from kvgossip.node.members.peers import Peers
 from kvgossip.node.members.writer_proof import WriterProof
-from kvgossip.node.members.zone_members import as_zone_member
 from kvgossip.node.merging import Merging
 from kvgossip.node.recount import Recount
 from kvgossip.node.repair_limits import RepairLimits
@@ -43,6 +42,7 @@ from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.rows import Rows
 from kvgossip.node.writing.staging import Staging
 from kvgossip.node.writing.writer import Writer
+from kvgossip.node.zone_members import as_zone_member
 from kvgossip.protocol.aggregation import Aggregation
 from kvgossip.protocol.chunk_server import ChunkServer
 from kvgossip.protocol.gateways.sender import ZoneSender

@@ -12,11 +12,11 @@ from kvgossip.node.members.catching_up import CatchingUp
 from kvgossip.node.members.myself import Myself
 from kvgossip.node.members.peers import Peers
 from kvgossip.node.members.writer_proof import WriterProof
-from kvgossip.node.members.zone_members import read_zone_map
 from kvgossip.node.spreading import Spreading
 from kvgossip.node.writing.admission import Admission
 from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.staging import Staging
+from kvgossip.node.zone_members import read_zone_map
 from kvgossip.protocol.members.member_table import MEMBERS_MAX, addresses
 from kvgossip.wire.messages import Hello
 

@@ -19,9 +19,9 @@ from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.model.member import Member
 from kvgossip.model.trail import NO_TRAIL, Trail
-from kvgossip.node.members.zone_members import read_zone_map
 from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.writing.staged_row import StagedRow
+from kvgossip.node.zone_members import read_zone_map
 from kvgossip.protocol.backlog import STALL_MS_MAX
 from kvgossip.protocol.exchanges.anti_entropy import AntiEntropy
 from kvgossip.protocol.gateways.receivers import ZONE_SEQUENCES

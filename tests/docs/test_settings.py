@@ -83,5 +83,5 @@ def test_the_file_of_the_example_is_one_that_a_node_takes(tmp_path: Path) -> Non
 def test_a_docstring_names_only_settings_and_limits_that_exist() -> None:
     texts = [found.text for owner in ("Tuning", None) for found in documented(config, owner)]
     named = {name for text in texts for name in re.findall(r"`(\w+_\w+)`", text)}
-    assert "exchange_requests_max" in named
+    assert "batch_bytes_max" in named
     assert named - {"wire_version"} <= {*LIMITS, *(field.name for field in fields(Tuning))}

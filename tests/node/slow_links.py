@@ -9,8 +9,6 @@ from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand
 
-STEP_MS = 10
-
 
 class _Direction:
     def __init__(self) -> None:
@@ -23,7 +21,11 @@ class _Direction:
 class SlowLinks:
     """A link between every two of ``hands``. Entries and chunk bytes are counted by their receiver."""
 
-    def __init__(self, hands: list[Hand], *, mbit: float, round_trip_ms: int = 150) -> None:
+    def __init__(
+        self, hands: list[Hand], *, mbit: float, round_trip_ms: int = 150, step_ms: int = 10
+    ) -> None:
+        """A round trip takes up to four times ``step_ms`` longer than ``round_trip_ms``."""
+        self._step_ms = step_ms
         self._hands = {hand.address: hand for hand in hands}
         self._bytes_per_ms = mbit * 125
         self._delay_ms = round_trip_ms / 2
@@ -38,19 +40,19 @@ class SlowLinks:
 
     def run_until(self, holds: Callable[[], bool], ms_max: int) -> int:
         """Returns how long it took."""
-        for ms in range(0, ms_max, STEP_MS):
+        for ms in range(0, ms_max, self._step_ms):
             if holds():
                 return ms
             self._step()
         raise AssertionError(f"not within {ms_max} ms")
 
     def run(self, ms: int) -> None:
-        for _ in range(ms // STEP_MS):
+        for _ in range(ms // self._step_ms):
             self._step()
 
     def _step(self) -> None:
         for hand in self._hands.values():
-            hand.advance(STEP_MS)
+            hand.advance(self._step_ms)
             hand.commit()
             sends, hand.sends = hand.sends, []
             for send in sends:
@@ -62,7 +64,9 @@ class SlowLinks:
                 self.queued_ms_max = max(self.queued_ms_max, direction.drained_ms - hand.ms)
                 self.frame_bytes[send.to] += len(send.data)
         for (sender, to), direction in self._directions.items():
-            while direction.free_ms < sender.ms + STEP_MS and (frame := direction.queue.pop()) is not None:
+            while (
+                direction.free_ms < sender.ms + self._step_ms and (frame := direction.queue.pop()) is not None
+            ):
                 direction.free_ms = max(direction.free_ms, sender.ms) + len(frame) / self._bytes_per_ms
                 direction.under_way.append((direction.free_ms + self._delay_ms, frame))
                 message = codec.decode(frame)

@@ -83,7 +83,7 @@ def test_the_window_grows_only_on_a_long_link(
             outstanding.extend(len(exchange._flight._requests) for exchange in exchanges if exchange)
         return are_equal(one, two)
 
-    SlowLinks([one, two], mbit=1_000, round_trip_ms=round_trip_ms).run_until(is_done, 3_000)
+    SlowLinks([one, two], mbit=1_000, round_trip_ms=round_trip_ms, step_ms=2).run_until(is_done, 3_000)
     assert least <= max(outstanding) <= most
 
 

@@ -24,10 +24,9 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.request import Request
 from kvgossip.api.operators.lag import lag_gauges
-from kvgossip.model.member import STOPPING
+from kvgossip.model.member import DATA_INCOMPLETE, STARTING, STOPPING
 from kvgossip.node.contract.results import Refusal
 from kvgossip.node.contract.status import MemberStatus, Status
-from kvgossip.node.members.catching_up import DATA_INCOMPLETE, STARTING
 from kvgossip.node.traffic import KINDS
 from kvgossip.node.vital_signs import CLOCK_WRONG
 from kvgossip.runtime.addresses.seed_report import SeedState

@@ -38,7 +38,7 @@ from dataclasses import replace
 from enum import StrEnum
 
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import Member
+from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
 from kvgossip.node.members.kinship import Kinship
 from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.staging import Staging
@@ -55,8 +55,6 @@ _LOOKING, _BEGUN = b"\x00", b"\x01"
 LOOK_MS = 1_000
 """How long an empty node waits for an answer of its seeds. A link takes some milliseconds."""
 GIVEN_UP_MS = 30_000
-STARTING = "starting"
-DATA_INCOMPLETE = "data-incomplete"
 _TROUBLES = frozenset({STARTING, DATA_INCOMPLETE})
 
 

@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 
 from kvgossip.model.ids import Address
-from kvgossip.node.members.catching_up import DATA_INCOMPLETE
+from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.members.leaving import LEAVE_TIMEOUT_MS
 from kvgossip.node.members.search import META_SEARCH, SearchRecord
 from kvgossip.sim.faults.network import NetworkFaults

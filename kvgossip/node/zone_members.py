@@ -1,8 +1,7 @@
 """Derives the zone map, which replication between zones works with, from the membership table."""
 
 from kvgossip.config import GATEWAYS_SINCE
-from kvgossip.model.member import Member
-from kvgossip.node.members.catching_up import DATA_INCOMPLETE, STARTING
+from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
 from kvgossip.protocol.gateways.zone_map import ZoneMap, ZoneMember
 from kvgossip.protocol.members.member_table import MemberTable
 
