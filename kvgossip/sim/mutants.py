@@ -466,6 +466,15 @@ MUTANTS: tuple[Mutant, ...] = (
         "LeavingHandsOver",
         first_seed=5,
     ),
+    # -- zones
+    Mutant(
+        "gossip-leaves-its-zone",
+        "node/spreading.py",
+        "set_targets([peer.address for peer in self._zones.near] if far else targets)",
+        "set_targets(targets)",
+        "WritesCrossOnce",
+        first_seed=16,
+    ),
     # -- what one machine is told of another
     Mutant(
         "member-not-told-of-a-write-that-has-come",
