@@ -189,8 +189,9 @@ class Tuning:
 
     own_fanout: int = 32
     """The number of peers to which the node that accepts a write sends it immediately, if that is more than
-    ``fanout``. The additional peers are chosen from its own zone. If this covers every live peer, the node
-    tells them once all have the write, and none of them forwards it.
+    ``fanout``. They are all in its own zone, and a gateway does the same with writes from other zones. If
+    this covers every live peer in a cluster with one zone, the node tells them once all have the write, and
+    none of them forwards it.
 
     Raise it so that more nodes receive a write in one hop; a node that accepts many writes then sends more.
     Set it to 1 to send to only ``fanout`` peers.

@@ -68,7 +68,7 @@ class Settings:
     before it has found the data. It delays the first start of a cluster only if a seed is missing. An
     embedded node takes a number of seconds."""
     zone: str = ""
-    """The node's zone, such as a data center. A node prefers peers in its own zone."""
+    """The node's zone, such as a data center. Each write is sent only once to every other zone."""
     tag: tuple[str, ...] = ()
     """A label for this node, which is visible on all nodes."""
     peer_compression: str = "auto"

@@ -69,8 +69,8 @@ def add_command(commands: Commands) -> None:
     add(
         "--zone",
         metavar="NAME",
-        help="the zone of this node, such as a data center; it prefers peers in the same zone (default:"
-        " none)",
+        help="the zone of this node, such as a data center; each write is sent only once to every other zone"
+        " (default: none)",
     )
     add(
         "--tag",
@@ -89,7 +89,8 @@ def add_command(commands: Commands) -> None:
         "--cross-zone-share",
         metavar="SHARE",
         type=float,
-        help="the probability of choosing a peer in another zone, above 0 and at most 1 (default: 0.2)",
+        help="the fraction of probes, membership messages and periodic anti-entropy rounds that go to another"
+        " zone, above 0 and at most 1 (default: 0.2)",
     )
     add(
         "--peer-compression",
