@@ -335,6 +335,7 @@ class Exchanges:
         if may_swap and opening.root != root.sum and limits.would_ignore_limit(sender):
             self._outbox.send(sender, m.ExchangeOver(opening.session, is_busy=True))
             if self._own_with(sender) is None:
+                self.zones.handle_swap(sender)
                 self.schedule.want(sender, now_ms)
             return
         self._answers.handle_open(

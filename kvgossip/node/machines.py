@@ -5,6 +5,7 @@ Made once, at the start; none is exchanged later. A new machine is added here an
 """
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 from kvgossip.errors import CorruptRowError
@@ -105,8 +106,9 @@ class Machines:
         )
         membership, table = peers.membership, peers.membership.table
         self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)
-        self.rumors = rumors = RumorMonger(tuning, rng, outbox, self._load_hot)
-        across = ZoneSender(tuning, outbox, self._load_hot)
+        load_hot = partial(self._load_hot, tuning.rumor_inline_bytes_max)
+        self.rumors = rumors = RumorMonger(tuning, rng, outbox, load_hot)
+        across = ZoneSender(tuning, outbox, partial(self._load_hot, tuning.inline_bytes_max))
         self.spreading = spreading = Spreading(
             table, rumors, across, outbox, tuning, identity.start_number, limits.is_limited
         )
@@ -400,10 +402,10 @@ class Machines:
         self.journal.log("writer-renewed", reason=why)
         self.roster.note_input(self.proof)
 
-    def _load_hot(self, key: Key) -> Carried | Offer | None:
+    def _load_hot(self, inline_bytes_max: int, key: Key) -> Carried | Offer | None:
         """What a rumor carries. It is over if its row cannot be read: exchanges repair the row."""
         try:
-            return self.rows.load(key, self.profile.tuning.rumor_inline_bytes_max)
+            return self.rows.load(key, inline_bytes_max)
         except CorruptRowError as error:
             self.journal.log_corrupt_row(error)
             return None

@@ -39,8 +39,10 @@ from kvgossip.node.writing.held import find_end
 from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.merge_job import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
 from kvgossip.node.writing.staging import Marks, Staging
+from kvgossip.protocol.gateways.receivers import ZONE_SEQUENCES
 from kvgossip.protocol.rumor import RumorMonger
 from kvgossip.protocol.transfer import Outcome, Transfers
+from kvgossip.protocol.write_log import LOG_SEQUENCES
 from kvgossip.store.base import Mark
 from kvgossip.wire.messages import Carried, Chunk, Offer, Overtaken
 
@@ -153,7 +155,7 @@ class Merging:
             index = job.fetching.pop(name)
             if outcome.data is not None:
                 self._merge(job, [(index, Carried(outcome.key, outcome.data))], now)
-            elif isinstance(job.origin, RumorOrigin):
+            elif isinstance(job.origin, RumorOrigin) and (outcome.failure or not _is_from_zone(job.origin)):
                 continue  # no answer: to its sender the contact did not happen
             else:
                 job.refused_count += 1
@@ -443,6 +445,11 @@ class Merging:
         except CorruptRowError:
             return False  # the merge reports it
         return mark is not None and mark.digest == offer.digest and self._staging.holds(offer.dots)
+
+
+def _is_from_zone(origin: RumorOrigin) -> bool:
+    """True for a push from another zone. Its sender needs an answer even if an offer was overwritten."""
+    return ZONE_SEQUENCES <= origin.sequence < LOG_SEQUENCES
 
 
 def _is_repeated_by(earlier: MergeJob, job: MergeJob) -> bool:

@@ -134,7 +134,7 @@ class Transfers:
             if source != joined.source:
                 joined.spare = source
             if bandwidth is None and joined.bandwidth is not None:
-                self._lift_limit(joined, now_ms)
+                self._lift_limit(joined, source, now_ms)
             return True
         if not 0 < offer.size <= min(MERGED_ENTRY_BYTES_MAX, self._tuning.transfer_bytes_max):
             return False
@@ -318,11 +318,15 @@ class Transfers:
             transfer.bandwidth.received.charge(transfer.size_at(transfer.unasked[0]), now_ms)
             self._ask_next(source, source.paced, now_ms)
 
-    def _lift_limit(self, transfer: _Transfer, now_ms: int) -> None:
-        """Gossip has offered the version too, so it is a new write, and must not wait."""
+    def _lift_limit(self, transfer: _Transfer, offered_by: Address, now_ms: int) -> None:
+        """The version is also offered without a limit: as a new write, or by a peer in the same zone."""
         source = self._sources[transfer.source]
         transfer.bandwidth = None
-        if transfer.unasked:
+        if offered_by != source.address:  # the limit still applies to the first source
+            self._detach(source, {transfer})
+            transfer.source, transfer.spare = offered_by, None
+            self._fill(self._attach(transfer, now_ms), now_ms)
+        elif transfer.unasked:
             source.paced.remove(transfer)
             _queue_of(source, transfer).append(transfer)
         self._fill(source, now_ms)

@@ -19,7 +19,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "own-write-gossiped-before-commit",
         "node/machines.py",
-        "            return self.rows.load(key, self.profile.tuning.rumor_inline_bytes_max)\n",
+        "            return self.rows.load(key, inline_bytes_max)\n",
         "            staged = self.staging._staged_row(key)\n"
         "            return Carried(key, staged.data) if staged else self.rows.load(key, 1 << 12)\n",
         "DurableBeforeSeen",

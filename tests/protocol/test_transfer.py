@@ -5,6 +5,7 @@ from functools import partial
 from kvgossip.config import CHUNK_BYTES, MERGED_ENTRY_BYTES_MAX, Tuning
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address, Key
+from kvgossip.protocol.bandwidth import Bandwidth
 from kvgossip.protocol.chunk_server import SERVED_KEPT_MS, ChunkServer
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.transfer import BUSY_TRIES_MAX, SUSPENDED_MS, TRIES_MAX, Outcome, Transfers
@@ -349,3 +350,14 @@ def test_a_transfer_whose_source_is_gone_goes_on_with_another_node_that_offered_
     *_, outcome = (hand.transfers.handle_chunk(B, chunk(offset), 1_002) for offset in OFFSETS[1:])
     assert outcome is not None
     assert outcome.data == DATA
+
+
+def test_an_offer_without_a_limit_does_not_lift_the_limit_on_another_source() -> None:
+    hand = Hand()
+    assert hand.transfers.begin(OFFER, A, 0, Bandwidth(10_000))
+    assert hand.asks() == [(A, 0)]
+    assert hand.transfers.begin(OFFER, B, 1)
+    assert {source for source, _ in hand.asks()} == {B}
+    *_, outcome = [hand.transfers.handle_chunk(B, chunk(offset), 2) for offset in OFFSETS]
+    assert outcome == Outcome(KEY, OFFER.digest, B, DATA)
+    assert hand.transfers.next_deadline_ms() is None

@@ -76,6 +76,8 @@ class ZoneRouter:
         self._sources: set[Address] = set()
         """The peers whose data this node has copied while bootstrapping."""
         self._leaving: set[Address] = set()
+        self._swapped: set[Address] = set()
+        """The peers whose accepted exchange this node opens in their place, in order to pace it."""
         self._opened_ms = 0
         self._rejoin_until_ms = 0
         self._relays_left = 0
@@ -98,6 +100,7 @@ class ZoneRouter:
         self._bypassed.intersection_update(zone_map.far)
         self._sources &= {peer.address for peers in (zone_map.near, *zone_map.far.values()) for peer in peers}
         self._leaving &= {peer.address for peers in zone_map.far.values() for peer in peers}
+        self._swapped &= {peer.address for peers in zone_map.far.values() for peer in peers}
         self._relays_left = RELAYS_MAX
         if zone_map.near and not before.near:
             self._rejoin_until_ms = now_ms + REJOIN_TIMEOUTS * self._timeout_ms
@@ -111,12 +114,21 @@ class ZoneRouter:
         if self._map.find_far(peer) is not None:
             self._leaving.add(peer)
 
+    def handle_swap(self, peer: Address) -> None:
+        """This node has accepted an exchange with ``peer``, but will open it itself."""
+        if self._map.find_far(peer) is not None:
+            self._swapped.add(peer)
+
     # -- decisions
 
     def may_open(self, address: Address, now_ms: int) -> bool:
         """True if an exchange with ``address`` may start now. Otherwise this arranges a replacement."""
         peer = self._map.find_far(address)
         if peer is None:
+            return True
+        if address in self._swapped:
+            self._swapped.remove(address)
+            self._opened_ms = now_ms
             return True
         me = self._read_me()
         if not me.is_bootstrapped:

@@ -130,3 +130,29 @@ def test_a_cluster_with_one_zone_has_no_gateway(names: str) -> None:
     assert sites.are_equal()
     assert sites.messages["ExchangeOpen"]
     assert not sites.messages["GatewayAsk"]
+
+
+@pytest.mark.parametrize(("hot_bytes", "other_bytes"), [(5_000, 100), (300_000, 100_000)])
+def test_a_value_that_is_overwritten_while_it_crosses_delays_no_other_write(
+    hot_bytes: int, other_bytes: int
+) -> None:
+    sites = Sites("a1 b1 b2", tuning=with_tuning(exchange_interval_ms=600_000))
+    for number in range(5):
+        for step in range(8):
+            sites.write("a1", ["hot"], hot_bytes)
+            if step == 0:
+                [key] = sites.write("a1", [str(number)], other_bytes)
+            sites.run(100)
+        assert sites.holders(key) == set(sites.hands)
+    sites.wait(sites.are_equal, 2_000)
+
+
+def test_a_limited_node_serves_a_new_zone_of_a_release_that_does_not_know_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It declines that node's exchanges in order to pace them, so it must be allowed to open its own."""
+    sites = Sites("a1", tuning=with_tuning(repair_bytes_per_s=250_000))
+    monkeypatch.setattr(sites["a1"].replica._machines.repair_limits, "would_ignore_limit", lambda peer: True)
+    [*_, key] = sites.write("a1", named("k", 100))
+    sites.start("b1")
+    sites.wait(lambda: sites.are_equal() and "b1" in sites.holders(key), 3_000)
