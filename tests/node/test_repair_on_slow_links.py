@@ -7,6 +7,7 @@ import pytest
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Write
+from kvgossip.protocol.exchanges.window import DISTANT_BYTES_FIRST
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, run, with_tuning
 from tests.node.slow_links import SlowLinks
@@ -62,10 +63,33 @@ def test_at_1_mbit_each_entry_crosses_once_and_the_queue_stays_short(counts: tup
     fill(one, counts[0], prefix="a")
     fill(two, counts[1], prefix="b")
     links = SlowLinks([one, two], mbit=1)
-    links.run_until(lambda: are_equal(one, two), int(1.25 * sum(counts) * ENTRY_BYTES / 125) + 1_500)
+    first_window_ms = DISTANT_BYTES_FIRST // 125
+    links.run(first_window_ms)
+    assert links.queued_ms_max < 1.1 * first_window_ms
+    links.queued_ms_max = 0
+    limit_ms = int(1.25 * sum(counts) * ENTRY_BYTES / 125) + 1_500
+    links.run_until(lambda: are_equal(one, two), limit_ms - first_window_ms)
     assert links.entries.total() == sum(counts)
     assert links.queued_ms_max < 1_700
     assert broken_count(one, two) == 0
+
+
+def test_a_new_write_passes_the_first_window_on_a_narrow_link() -> None:
+    one, two = pair()
+    fill(one, 3_000)
+    links = SlowLinks([one, two], mbit=1)
+    links.run_until(lambda: links.queued_ms_max > 3_000, 2_000)
+    one.write(kv("new"), b"")
+    links.run_until(lambda: two.replica.get(kv("new")) is not None, 1_000)
+
+
+def test_a_long_link_is_full_from_the_first_round_trip() -> None:
+    one, two = pair()
+    fill(one, 1_500)
+    links = SlowLinks([one, two], mbit=100)
+    links.run_until(lambda: links.entries.total() > 0, 2_000)
+    links.run(100)
+    assert links.entries.total() > 1_400
 
 
 @pytest.mark.parametrize("is_source_first", [True, False])

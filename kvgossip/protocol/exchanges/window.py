@@ -21,7 +21,11 @@ from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fe
 WINDOW_BYTES_MIN = 32 << 10
 """One second at 256 kbit/s."""
 WINDOW_BYTES_FIRST = 128 << 10
-"""More than a new TCP connection carries in its first round trip."""
+"""The first window on a short link."""
+DISTANT_BYTES_FIRST = 512 << 10
+FIRST_BYTES_PER_MS = 3_500
+"""The first window grows with the round trip by this much, up to ``DISTANT_BYTES_FIRST``, because each step
+of growth costs a round trip. On a narrow link the excess waits in the send queue, behind new writes."""
 WINDOW_BYTES_MAX = 2 << 20
 QUEUE_MS = 300
 """The delay that the window may add to a link beyond one more round trip. It also absorbs the jitter of busy
@@ -70,7 +74,7 @@ class Window:
         self._tuning = tuning
         self._sizes_responses = link.sizes_responses
         self.bandwidth = link.bandwidth
-        self._size = WINDOW_BYTES_FIRST
+        self._size = min(max(round_trip_ms * FIRST_BYTES_PER_MS, WINDOW_BYTES_FIRST), DISTANT_BYTES_FIRST)
         self._reserved_bytes = 0
         self._reserved_count = 0
         self._delivered_bytes = 0
@@ -141,7 +145,8 @@ class Window:
         if self.bandwidth is not None:
             self.bandwidth.received.charge(response_bytes - reservation.response_bytes, now_ms)
         kind = type(request)
-        self._fill[kind] = max(response_bytes / reservation.batch_bytes, self._fill[kind] * 7 / 8)
+        decay = 31 / 32 if kind is Fetch else 7 / 8  # full batches follow the short ends of streamed ranges
+        self._fill[kind] = max(response_bytes / reservation.batch_bytes, self._fill[kind] * decay)
         delivered = reservation.request_bytes + response_bytes
         self._delivered_bytes += delivered
         if took_ms is None:
@@ -150,7 +155,7 @@ class Window:
         fitting = (self._delivered_bytes - reservation.delivered_before) * target_ms // max(took_ms, 1)
         if took_ms <= target_ms:
             self._size = max(self._size, min(fitting, self._size + 2 * delivered, WINDOW_BYTES_MAX))
-        else:  # step by step, because a single lost packet also delays a response
+        elif not _only_descends(request):  # step by step, because a single lost packet also delays a response
             self._size = min(self._size, max(fitting, self._size * 3 // 4, WINDOW_BYTES_MIN))
 
     def _learn_base_ms(self, took_ms: int, *, is_give: bool) -> int:
@@ -160,6 +165,11 @@ class Window:
             return self._round_trip_ms
         self._give_ms = took_ms if self._give_ms is None else min(self._give_ms, took_ms)
         return self._give_ms
+
+
+def _only_descends(request: ExchangeMessage) -> bool:
+    """True for a comparison of fingerprints alone. Its delay is mostly the time that both sides compute."""
+    return isinstance(request, Compare) and not request.rows
 
 
 def size_of(message: ExchangeMessage) -> int:
