@@ -111,7 +111,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "dropped_jobs = self._merging.take_unstaged()",
         "dropped_jobs = []",
         "NodeClockIsHonest",
-        first_seed=338,
+        first_seed=318,
     ),
     Mutant(
         "merge-keeps-the-older",
@@ -318,6 +318,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        while pushes and pushes[0].is_answered:\n",
         "        while any(push.is_answered for push in pushes):\n",
         "AllHaveIt",
+        first_seed=79,
     ),
     Mutant(
         "all-of-other-members-have-it",
@@ -348,7 +349,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            each = [token_at(begun, change.key) for change in self.changes]\n",
         "            each = [end for change in self.changes]\n",
         "WatchersSeeAll",
-        first_seed=63,
+        first_seed=76,
     ),
     Mutant(
         "watch-not-told-what-others-had-deleted",
@@ -432,8 +433,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "node/exchanges.py",
         "        if self._frontier != self._frontiers.name:\n",
         "        if False:\n",
-        "NoResurrection",
-        first_seed=12,
+        "Invariants",
+        "comebacks",
     ),
     Mutant(
         "stamps-never-promised",
@@ -441,7 +442,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            self._staging.promise_stamp(present)\n",
         "            pass\n",
         "SpaceComesBack",
-        first_seed=388,
+        first_seed=3,
     ),
     Mutant(
         "a-part-of-the-data-is-served",

@@ -33,6 +33,8 @@ HEAL_MS = 2_000
 """All nodes hold the same within this time after a cut."""
 DOWN_MS = 30_000
 """Within this time a node that is cut off is found down, and one that is back is found alive."""
+FRAMES_AT_ONCE_MAX = 10_000
+"""Far more than a heal of the few keys of an experiment needs."""
 
 Outcome = Written | Unneeded | Refused
 
@@ -175,7 +177,13 @@ class Trio:
         )
 
     def _deliver(self) -> None:
+        """Frames take no time, so nodes that kept replying to each other would stop the clock."""
+        frame_count = 0
         while self._frames:
+            frame_count += 1
+            assert frame_count <= FRAMES_AT_ONCE_MAX, (
+                "the nodes keep sending to each other without converging"
+            )
             sender, to, frame = self._frames.popleft()
             node = self._at[to]
             if (sender in self.cut) != (node in self.cut):

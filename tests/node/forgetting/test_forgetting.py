@@ -481,3 +481,20 @@ def test_the_end_of_a_set_stays_until_all_members_have_removed_its_elements(monk
     monkeypatch.undo()
     run(hands, 12_000)
     assert all(is_gone(hand, key) for hand in hands for key in (element, whole))
+
+
+@EACH_KIND
+def test_an_exchange_ends_with_its_frontier_so_a_late_entry_does_not_return(key: Key) -> None:
+    one, two, _ = hands = three()
+    context = one.write(key, b"1").context
+    late = m.Give(7, 0, (m.Carried(key, one.store.get(key)),), ())
+    one.write(key, None, context=context)
+    one.receive(two, m.ExchangeOpen(7, 0, 1, 1, 0, one.replica.frontier.name))
+    assert any(isinstance(message, m.ExchangeOpened) for message in one.take_messages())
+    while not is_gone(one, key):
+        assert one.ms < 9_000, "the exchange would time out"
+        run(hands, 100, drops=lambda send: isinstance(codec.decode(send.data), m.ExchangeOpen))
+    one.receive(two, late)
+    one.commit()
+    assert m.ExchangeOver(7, is_busy=False) in one.take_messages()
+    assert is_gone(one, key)
