@@ -89,7 +89,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "self._may_take_clock = self._may_give_clock = False",
         "self._may_give_clock = False",
         "NodeClockIsHonest",
-        first_seed=131,
+        first_seed=248,
     ),
     Mutant(
         "rows-lost-at-a-restart",
