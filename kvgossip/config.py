@@ -74,8 +74,8 @@ class RumorDirection(StrEnum):
 
 
 class Profile(StrEnum):
-    """The set of defaults for intervals and timeouts: ``lan`` for nodes at one site, ``wan`` for nodes at
-    several. Use the same profile on all nodes."""
+    """The set of defaults for intervals and timeouts: ``lan`` for stable links, ``wan`` for links with long
+    delays or brief outages. Use the same profile on all nodes."""
 
     LAN = "lan"
     WAN = "wan"

@@ -54,7 +54,7 @@ def test_the_predecessors_of_a_wiped_node_go_by_themselves(
         wait_until(lambda: "web has been down" in verdict(new, capfd), "it is given up")
         assert verdict(new, capfd) == (
             "not converged: the 2 nodes that responded hold the same data; web has been down for less than 2"
-            " minutes: retry with --wait"
+            " minutes: retry, or allow more time with --wait"
         )
         assert main(["forget", "web", "--url", new.url]) == ExitCode.OK
         assert main(["check", "--url", new.url]) == ExitCode.OK

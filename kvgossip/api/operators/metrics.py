@@ -337,7 +337,7 @@ def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
         yield family
     family = CounterMetricFamily(
         f"{PREFIX}cross_zone_bytes",
-        "Payload bytes exchanged with peers in other zones.",
+        "Payload bytes exchanged with peers in other zones, before compression.",
         labels=["direction"],
     )
     for direction in ("sent", "received"):

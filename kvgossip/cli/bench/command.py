@@ -65,7 +65,8 @@ def add_command(commands: Commands) -> None:
         dest="explicit_url",
         metavar="URL,...",
         help="measure this cluster instead of local nodes. List every node; each must run with"
-        " --allow-faults. The first half of the list is separated from the rest. KVGOSSIP_URL is ignored",
+        " --allow-faults. The zone of the first node is separated from the rest or, without zones, the first"
+        " half of the list. KVGOSSIP_URL is ignored",
     )
     add_access(connection)
     parser.set_defaults(run=run)

@@ -14,7 +14,7 @@ from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
 from kvgossip.cli.bench.plot import check_can_plot, save_plot
 from kvgossip.cli.bench.progress import Progress, shown_progress
 from kvgossip.cli.bench.report import report_lines
-from kvgossip.cli.bench.running_nodes import check_whole_cluster, running_nodes
+from kvgossip.cli.bench.running_nodes import check_whole_cluster, choose_side, running_nodes
 from kvgossip.cli.bench.tasks import run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -74,7 +74,7 @@ async def _prepare(
     if isinstance(target, Local):
         return local_nodes(target.node_count, target.shape, target.timeout_s, progress)
     await check_whole_cluster(nodes)
-    return running_nodes(nodes, range(len(nodes) // 2), progress)
+    return running_nodes(nodes, await choose_side(nodes), progress)
 
 
 def _print_result(result: Result, output: str) -> None:

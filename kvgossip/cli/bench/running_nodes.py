@@ -48,6 +48,15 @@ async def check_whole_cluster(nodes: Sequence[NodeClient]) -> None:
         raise CommandError(reason, ExitCode.USAGE)
 
 
+async def choose_side(nodes: Sequence[NodeClient]) -> list[int]:
+    """The indexes of the nodes to separate: the zone of the first node, or without zones the first half."""
+    zone_of = {member["replica"]: member["zone"] for member in await nodes[0].members()}
+    statuses = await gather_all(node.status() for node in nodes)
+    zones = [zone_of.get(status.replica) for status in statuses]
+    side = [index for index, zone in enumerate(zones) if zone == zones[0]]
+    return side if len(side) < len(nodes) else side[: len(nodes) // 2]
+
+
 @asynccontextmanager
 async def running_nodes(
     nodes: Sequence[NodeClient], side: Sequence[int], progress: Progress, parent_prefix: str = PREFIX
@@ -57,6 +66,8 @@ async def running_nodes(
     await partition.check_possible()
     await nodes[0].check_may_write(prefix)
     progress.begin(f"Using {len(nodes)} nodes and the prefix {prefix}")
+    names = [status.name for status in await gather_all(nodes[index].status() for index in side)]
+    progress.begin(f"The partition will separate {', '.join(names)} from the rest")
     problems: list[str] = []
     try:
         yield Cluster(nodes, side, partition, prefix)

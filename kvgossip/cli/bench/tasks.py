@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import time
 from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from typing import TypeVar
@@ -9,25 +10,28 @@ from typing import TypeVar
 from kvgossip.runtime.loop import run
 
 T = TypeVar("T")
+DUPLICATE_SIGNAL_S = 0.5
 
 
 def run_interruptibly(main: Coroutine[None, None, T]) -> T:
     """Run ``main``, and cancel it on SIGINT, SIGTERM or SIGHUP. Raises ``KeyboardInterrupt`` in that case.
 
-    Only SIGINT cancels it a second time, which abandons the cleanup. Supervisors such as ``timeout`` send
-    SIGTERM twice without meaning that.
+    Only a later SIGINT cancels it a second time, which abandons the cleanup. Under a supervisor such as
+    ``timeout``, one signal can arrive twice.
     """
 
     async def supervised() -> T:
         task = asyncio.current_task()
         assert task is not None
-        is_interrupted = False
+        interrupted_s: float | None = None
 
         def interrupt(number: int) -> None:
-            nonlocal is_interrupted
-            if number == signal.SIGINT or not is_interrupted:
+            nonlocal interrupted_s
+            if interrupted_s is None:
+                interrupted_s = time.monotonic()
                 task.cancel()
-            is_interrupted = True
+            elif number == signal.SIGINT and time.monotonic() - interrupted_s >= DUPLICATE_SIGNAL_S:
+                task.cancel()
 
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup

@@ -196,6 +196,7 @@ def _about(silent: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         )
     if recent:
         names, verb = ", ".join(sorted(recent)), "has" if len(recent) == 1 else "have"
-        yield f"{names} {verb} been down for less than {duration(RECENT_MS)}: retry with --wait"
+        remedy = "retry, or allow more time with --wait"
+        yield f"{names} {verb} been down for less than {duration(RECENT_MS)}: {remedy}"
     if others:
         yield f"{', '.join(sorted(others))} did not respond in time: retry, and see `kvgossip members`"

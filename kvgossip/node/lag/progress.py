@@ -34,6 +34,8 @@ class Progress:
         self._samples.append(_Sample(now_ms, self.entry_count, self.byte_count))
         while self._samples[0].at_ms < now_ms - WINDOW_MS:
             self._samples.popleft()
+        if not self._samples[0].byte_count and self._has_advanced_twice():
+            self._samples.popleft()  # the wait for the first batch says nothing about the rate
 
     def is_stalled(self, now_ms: int) -> bool:
         return now_ms - self.advanced_ms >= WINDOW_MS
@@ -45,3 +47,6 @@ class Progress:
         first = self._samples[0]
         span_s = max(now_ms - first.at_ms, SPAN_MS_MIN) / 1_000
         return (self.entry_count - first.entry_count) / span_s, (self.byte_count - first.byte_count) / span_s
+
+    def _has_advanced_twice(self) -> bool:
+        return len({sample.byte_count for sample in self._samples}) > 2

@@ -1,5 +1,6 @@
 """``kvgossip bench partition --url``: it measures, verifies and cleans up, and disturbs nothing else."""
 
+import asyncio
 import json
 import os
 import signal
@@ -10,13 +11,16 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 from threading import Event, Thread
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trustme
 
-from kvgossip.cli.bench import experiment, faults
+from kvgossip.cli.bench import experiment, faults, tasks
 from kvgossip.cli.bench.node_client import NodeClient
+from kvgossip.cli.bench.running_nodes import choose_side
 from kvgossip.cli.bench.workload import Operation
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -130,6 +134,45 @@ def test_an_interrupted_run_heals_and_deletes_its_keys(cluster: Running, number:
         assert end(process, number) == ExitCode.INTERRUPTED
     assert cluster.dropped() == HEALED
     wait_until(lambda: not cluster.count_keys())
+
+
+def test_one_interrupt_that_arrives_twice_does_not_skip_the_cleanup(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Under ``timeout``, both the terminal and the supervisor send it."""
+    monkeypatch.setattr(tasks, "DUPLICATE_SIGNAL_S", 3_600)
+    steps = []
+
+    async def clean_up() -> None:
+        signal.raise_signal(signal.SIGINT)
+        for _ in range(20):  # the loop handles the signal meanwhile
+            await asyncio.sleep(0)
+        steps.append("cleaned up")
+
+    async def measure() -> None:
+        try:
+            signal.raise_signal(signal.SIGINT)
+            await asyncio.Event().wait()
+        finally:
+            await tasks.finish(clean_up())
+
+    with pytest.raises(KeyboardInterrupt):
+        tasks.run_interruptibly(measure())
+    assert steps == ["cleaned up"]
+
+
+@pytest.mark.parametrize(
+    ("zones", "side"),
+    [("aab", [0, 1]), ("abaa", [0, 2, 3]), ("abc", [0]), ("aaaaa", [0, 1]), (["", "", ""], [0])],
+)
+def test_the_partition_follows_the_zones(zones: str, side: list[int]) -> None:
+    members = [{"replica": str(index), "zone": zone} for index, zone in enumerate(zones)]
+    nodes = [
+        SimpleNamespace(
+            members=AsyncMock(return_value=members),
+            status=AsyncMock(return_value=SimpleNamespace(replica=str(index))),
+        )
+        for index in range(len(zones))
+    ]
+    assert asyncio.run(choose_side(nodes)) == side
 
 
 def test_existing_fault_rules_are_left_alone(cluster: Running, capsys: Captured) -> None:
