@@ -106,6 +106,7 @@ class _Recorder(Checker):
     def on_durable(self, durable: Durable) -> None:
         self._meet()
         self._dirty.update(change.key for change in durable.changes)
+        self._dirty.update(removal.key for removal in durable.removals)
         self._see_root(self._cluster.nodes[self._numbers[durable.node]])
 
     def on_replaced(self, node: str) -> None:
