@@ -229,11 +229,27 @@ class LogHandler(logging.Handler):
         self._log = log
 
     def emit(self, record: logging.LogRecord) -> None:
+        if _is_write_after_reset(record):
+            return
         fields: dict[str, str | int] = {"logger": record.name, "message": record.getMessage()}
         if record.exc_info:
             fields["trace"] = logging.Formatter().formatException(record.exc_info)
         level = Level.ERROR if record.levelno >= logging.ERROR else Level.WARNING
         self._log.write(Event("library", fields), level)
+
+
+def _is_write_after_reset(record: logging.LogRecord) -> bool:
+    """True if uvloop reports that TLS has flushed its output to a connection that was just lost.
+
+    Its TLS layer learns of the loss one iteration of the loop later, and calls a write in between a fatal
+    error. The connection is closed as usual, so there is nothing for an operator to do.
+    """
+    error = record.exc_info[1] if record.exc_info else None
+    return (
+        isinstance(error, RuntimeError)
+        and str(error).endswith("the handler is closed")
+        and record.getMessage().startswith("Fatal error on SSL protocol")
+    )
 
 
 def _printable(value: str | int) -> str:

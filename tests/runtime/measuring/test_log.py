@@ -103,6 +103,20 @@ def test_what_libraries_say_becomes_a_line() -> None:
     assert line["message"] == "careful: x"
 
 
+@pytest.mark.parametrize(
+    ("reason", "line_count"),
+    [("unable to perform operation on <TCPTransport closed=True>; the handler is closed", 0), ("a bug", 1)],
+)
+def test_a_tls_write_to_a_connection_that_was_just_reset_is_no_error(reason: str, line_count: int) -> None:
+    stream = io.StringIO()
+    log = Log(node="n1", cluster="c", stream=stream)
+    message = "Fatal error on SSL protocol\nprotocol: <uvloop.loop.SSLProtocol>"
+    failure = (RuntimeError, RuntimeError(reason), None)
+    LogHandler(log).emit(logging.LogRecord("asyncio", logging.ERROR, "", 0, message, None, failure))
+    log.close()
+    assert len(lines_of(stream)) == line_count
+
+
 def events_of_the_code() -> set[str]:
     """The names of all events that are written to the log: constants that are given to what writes them."""
     found = {f"member-{kind}" for kind in ("restarted", "changed", "alive", "joined")}
