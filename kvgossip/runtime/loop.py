@@ -12,7 +12,8 @@ failed may leave a cycle with a body of 1 MiB.
 
 import asyncio
 import gc
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import TypeVar
 
 LARGE_COMMIT_ROWS = 512
@@ -39,6 +40,21 @@ def freeze_what_started() -> None:
     """Leave all objects that exist now out of later collections. Call it once, at the end of the start."""
     gc.collect()
     gc.freeze()
+
+
+@contextmanager
+def without_collections() -> Iterator[None]:
+    """Collect no garbage during a short step that creates many containers, such as parsing a large body.
+
+    The collector would walk them again and again, which takes three times as long as the step itself.
+    """
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def pause_collections(row_count: int) -> None:
