@@ -50,3 +50,9 @@ def test_a_session_ends_at_a_cluster_that_was_founded_on_wiped_disks() -> None:
 def test_the_checkers_allow_a_tombstone_in_the_place_of_a_value_whose_delete_was_forgotten() -> None:
     """A second cluster had kept the value, and brought it along when the two were merged."""
     assert run_seed(634).violation is None
+
+
+@pytest.mark.long
+def test_watchers_are_judged_only_after_they_have_read_the_last_write() -> None:
+    """One had not read since the last write in steady state, and still counted as up to date."""
+    assert run_seed(266).violation is None

@@ -62,6 +62,8 @@ class _Watcher:
     away_until_us: int = 0
     is_present: bool = False
     """True if the last step left nothing to show."""
+    must_read: bool = False
+    """True if its node may have changed since that step."""
 
 
 class Watchers:
@@ -84,13 +86,13 @@ class Watchers:
             self._pause(watcher)
 
     def stay(self) -> None:
-        """From now on no watcher moves for no reason."""
+        """From now on no watcher moves for no reason, and none has seen all before it reads again."""
         for watcher in self._watchers:
-            watcher.stays = True
+            watcher.stays = watcher.must_read = True
 
     @property
     def have_seen_all(self) -> bool:
-        return all(watcher.is_present and self._is_connected(watcher) for watcher in self._watchers)
+        return all(w.is_present and not w.must_read and self._is_connected(w) for w in self._watchers)
 
     def held(self) -> list[tuple[str, Target, dict[Key, Held], int]]:
         """What each watcher holds, and the wall time of the node that has shown it."""
@@ -151,6 +153,7 @@ class Watchers:
         assert watcher.watch is not None
         assert node.replica is not None
         now = node.now(self._cluster.scheduler.now_us)
+        watcher.must_read = False
         for _ in range(steps_max):
             try:
                 step = watcher.watch.take(now)
