@@ -154,8 +154,12 @@ def test_one_interrupt_that_arrives_twice_does_not_skip_the_cleanup(monkeypatch:
         finally:
             await tasks.finish(clean_up())
 
-    with pytest.raises(KeyboardInterrupt):
-        tasks.run_interruptibly(measure())
+    inherited = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            tasks.run_interruptibly(measure())
+    finally:
+        signal.signal(signal.SIGINT, inherited)
     assert steps == ["cleaned up"]
 
 
