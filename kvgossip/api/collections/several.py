@@ -7,9 +7,8 @@ Other nodes may show a part of it for a moment. After an error nothing is stored
 
 import asyncio
 import json
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from itertools import groupby
 
 from kvgossip.api.access import permit_of
 from kvgossip.api.collections.counting import names_more_than
@@ -76,7 +75,7 @@ async def post_set(node: Node, request: Request, whole: Key, query: Query) -> An
         raise ProblemError(
             Problem.BAD_BODY, f"{_name(both)} appears in both add and remove; list it in only one"
         )
-    writes = [*(Write(key, Value(b"")) for key in added), *_removals(removed)]
+    writes = [*(Write(key, Value(b"")) for key in added), *(Write(key, None) for key in removed)]
     outcomes = await _write(node, request, writes)
     created = sum(isinstance(found, Written) and found.created for found in outcomes[: len(added)])
     gone = sum(isinstance(found, Written) for found in outcomes[len(added) :])
@@ -88,12 +87,10 @@ async def patch_map(node: Node, request: Request, whole: Key, query: Query) -> A
     fields = await _read_object(request, is_set=False)
     if len(fields) > CHANGES_MAX:
         raise _too_many()
-    writes: list[Write] = []
-    for is_removal, names in groupby(fields, lambda name: fields[name] is None):
-        if is_removal:
-            writes += _removals(element_key(whole, name) for name in names)
-        else:
-            writes += [Write(element_key(whole, name), from_json(fields[name])) for name in names]
+    writes = [
+        Write(element_key(whole, name), None if value is None else from_json(value))
+        for name, value in fields.items()
+    ]
     first, *others = await group_into_commits(node, writes)
     if others:
         _check_room(node, writes)
@@ -243,15 +240,6 @@ async def _yield_if_large(body: bytes) -> None:
     """Let other requests run between the passes over a large body, each of which can take 40 ms."""
     if len(body) > LARGE_BODY_BYTES:
         await asyncio.sleep(0)
-
-
-def _removals(keys: Iterable[Key]) -> list[Write]:
-    """In descending order of keys.
-
-    After each removal from a collection with a TTL, the node searches forward for a remaining element. In
-    ascending order, every removal would take the element that the last search found, and start a new search.
-    """
-    return [Write(key, None) for key in sorted(keys, reverse=True)]
 
 
 def _name(keys: Collection[Key]) -> str:
