@@ -309,7 +309,8 @@ class Tuning:
     repair_bytes_per_s: int = 0
     """The bandwidth that anti-entropy and bootstrapping may use in each direction between this node and all
     peers outside its zone, before compression. A node without a zone applies it to all peers. 0 means no
-    limit. The flag takes a unit, as in ``2Mbit`` or ``500kB/s``. New writes are never limited.
+    limit. The flag takes a unit, as in ``2Mbit`` or ``500kB/s``. New writes are not limited, but those
+    that accumulate during an outage count as repair.
 
     Set it on the nodes behind a slow link, so that repair leaves room for other traffic; their peers observe
     it too. Healing a partition and bootstrapping a node then take longer.
