@@ -56,12 +56,14 @@ class Delegation:
         self._handle_outcome = handle_outcome
         self._gateway: Address | None = None
         self._requests: dict[str, _Request] = {}
+        self._retry_ms = 0
+        """After a failed exchange with the gateway, no request starts another one before this."""
 
     def set_gateway(self, gateway: Address | None) -> list[str]:
         """Returns the zones whose requests were made of another gateway, and are now void."""
         if gateway == self._gateway:
             return []
-        zones, self._gateway, self._requests = list(self._requests), gateway, {}
+        zones, self._gateway, self._requests, self._retry_ms = list(self._requests), gateway, {}, 0
         return zones
 
     def keep_only(self, zones: Collection[str]) -> None:
@@ -72,7 +74,7 @@ class Delegation:
         request = self._requests.get(zone)
         if request is not None and request.poll_ms is not None:
             return False
-        self._requests[zone] = _Request(now_ms, now_ms)
+        self._requests[zone] = _Request(now_ms, max(now_ms, self._retry_ms))
         return True
 
     def handle_contact(self, zone: str, now_ms: int) -> None:
@@ -91,7 +93,10 @@ class Delegation:
 
     def handle_failed(self, peer: Address, now_ms: int) -> None:
         """An exchange with ``peer`` has failed."""
-        for zone in list(self._requests) if peer == self._gateway else ():
+        if peer != self._gateway:
+            return
+        self._retry_ms = now_ms + POLL_MS
+        for zone in list(self._requests):
             self._end(zone, now_ms, is_synced=False)
 
     def handle_answer(self, sender: Address, answer: GatewayAnswer, now_ms: int) -> None:

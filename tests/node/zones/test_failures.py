@@ -8,6 +8,8 @@ from kvgossip.node.contract.results import Left
 from kvgossip.node.contract.status import Copies
 from kvgossip.node.copies import Goal, Part
 from kvgossip.node.vital_signs import Vitals
+from kvgossip.wire import codec
+from kvgossip.wire.messages import ExchangeOpen
 from tests.node.hand import kv, with_tuning
 from tests.node.zones.sites import Sites, named
 
@@ -199,3 +201,17 @@ def test_tombstones_are_collected_in_all_zones() -> None:
     sites.run(200)
     sites["b3"].write(kv("k"), None)
     sites.wait(lambda: not sites.holders(kv("k")), 30_000)
+
+
+def test_a_node_that_reaches_neither_its_gateway_nor_another_zone_does_not_retry_in_a_tight_loop() -> None:
+    """Each failure used to start the next attempt at once, as fast as connections were refused."""
+    sites = Sites("a1 a2 b1", tuning=with_tuning(exchange_interval_ms=1_000, suspicion_mult=60))
+    hand, attempts = sites["a2"], 0
+    for _ in range(10_000):
+        hand.advance(1)
+        sends, hand.sends = hand.sends, []
+        attempts += sum(isinstance(codec.decode(send.data), ExchangeOpen) for send in sends)
+        for address in sorted({send.to for send in sends}):
+            hand.replica.handle_send_failed(address, hand.now)
+            hand.pump()
+    assert 0 < attempts < 100
