@@ -835,6 +835,26 @@ def test_an_empty_node_that_stops_copying_is_no_measure_for_another() -> None:
         story.checker.on_serving("n2", {"n1", "n3"})
 
 
+@pytest.mark.parametrize("is_member", [True, False])
+def test_a_node_between_two_clusters_is_a_measure_only_for_the_cluster_that_it_joined(
+    is_member: bool,
+) -> None:
+    story = Story(WholeBeforeServing)
+    first = {KV: kv(A1, 10, b"a")}
+    story.disk(1, {**first, MV: mv([A2], (A2, b"b"))}, A1, A2)
+    story.disk(3, first, A1)
+    story.ledger.strangers.add("n3")
+    story.ledger.undecided.add("n3")
+    story.checker.on_started("n2")
+    story.checker.on_event("n2", Event("catching-up", {}))
+    story.disk(2, first, A1)
+    if is_member:
+        story.checker.on_serving("n2", {"n1", "n3"})
+    else:
+        with broken("WholeBeforeServing"):
+            story.checker.on_serving("n2", {"n1"})
+
+
 # -- LeavingHandsOver
 
 

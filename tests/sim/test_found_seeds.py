@@ -56,3 +56,14 @@ def test_the_checkers_allow_a_tombstone_in_the_place_of_a_value_whose_delete_was
 def test_watchers_are_judged_only_after_they_have_read_the_last_write() -> None:
     """One had not read since the last write in steady state, and still counted as up to date."""
     assert run_seed(266).violation is None
+
+
+def test_a_node_that_brings_its_own_writes_is_asked_before_another_completes_its_copy() -> None:
+    """All nodes were bootstrapping, and one took itself for complete after comparing with just one other."""
+    assert run_case(Case(588, windows=())).violation is None
+
+
+@pytest.mark.long
+def test_a_node_that_started_between_two_clusters_and_joined_one_can_be_copied() -> None:
+    """The checker took it for a stranger, although it was a member with a complete copy."""
+    assert run_seed(1213).violation is None

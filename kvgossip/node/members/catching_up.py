@@ -20,7 +20,8 @@ for that long, unless every seed has answered. If its seeds lead only to itself,
 well: then it waits for another node that serves, and so has heard from all seeds of its own.
 
 If all complete copies are out of reach for ``GIVEN_UP_MS``, a copying node serves what it has. It still is
-not whole, and waits again when one returns.
+not whole, and waits again when one returns. If no complete copy exists because all nodes are copying, a node
+is whole once it has synced with each of them.
 
 **One that starts from a backup.** It shows an earlier moment. If a client read a value there that was deleted
 since, and wrote it back, the delete would be undone for good. If all nodes were lost, nobody is left to catch
@@ -124,6 +125,8 @@ class CatchingUp:
         """Of peers that were not whole: since when they are, or None."""
         self._copying: set[Address] = set()
         """Those of them that copy, or copied when they were looked at last."""
+        self._compared: set[ReplicaId | None] = set()
+        """The peers that this node has synced with since it became clear that no complete copy exists."""
         self.stage = self._read_stage()
         self._is_resumed = self.stage is Stage.COPYING
         """True if the copy began before a restart. The directory does not say who the guide was."""
@@ -267,8 +270,13 @@ class CatchingUp:
         match self.stage:
             case Stage.LOOKING if is_complete and not self._lacks_answers():
                 self._enter(Stage.ALONE, self._now_ms)
-            case Stage.COPYING if (is_complete and self._is_source(peer)) or self._is_best_copy(at_ms):
+            case Stage.COPYING if is_complete and self._is_source(peer):
                 self._end("an anti-entropy round with another node has completed")
+            case Stage.COPYING if self._is_best_copy(at_ms):
+                self._compared.add(replica)
+                self._end_after_comparing_with_all()
+            case Stage.COPYING:
+                self._compared.clear()
             case Stage.RESTORED if is_complete or (is_known and not self._has_source):
                 self._end("an anti-entropy round with another node has completed")
 
@@ -413,7 +421,7 @@ class CatchingUp:
         return (self._holders & live) - self._copying <= self._as_empty
 
     def _is_best_copy(self, at_ms: int) -> bool:
-        """True if no other node can have more: all are there, and none that held data first is whole.
+        """True if no complete copy can exist: all nodes are there, and none that held data first is whole.
 
         One whose address another member has taken is gone with its directory. One that has only said Hello
         may have everything. So may the node that led this one to the cluster: it holds the data, or knows
@@ -431,6 +439,18 @@ class CatchingUp:
             for peer in self._others()
             if not peer.is_forgotten
         )
+
+    def _end_after_comparing_with_all(self) -> None:
+        """Each node that is also copying may hold a different part, or writes from before it joined."""
+        pending = [
+            peer.member.peer
+            for peer in self._table.live()
+            if peer.member.troubles == (DATA_INCOMPLETE,) and peer.member.replica not in self._compared
+        ]
+        if pending:
+            self._schedule.want_at(pending[0], self._now_ms)
+        else:
+            self._end("an anti-entropy round with another node has completed")
 
     def _has_guide(self) -> bool:
         """True if this node joined a cluster with data through one that is not known to be gone for good."""
@@ -479,7 +499,7 @@ class CatchingUp:
         return any(address != here for address in addresses)
 
     def _enter(self, stage: Stage, now_ms: int) -> None:
-        self._companions = frozenset()
+        self._companions, self._compared = frozenset(), set()
         self.stage, self._since_ms, self._source_ms = stage, now_ms, now_ms
         self.announce()
 

@@ -3,7 +3,7 @@
 Else its clients find nothing under keys that exist, and write a default over the real value. Complete means
 all keys that some other node held when this one started, or when it began to copy. A node that is still
 copying is no measure. One that completes its copy meanwhile passes on the measure that it was found to meet,
-never what it happens to hold.
+never what it happens to hold. A node that was started between two clusters counts for the one that it joined.
 
 A node is not judged if it knows none of the holders, as a member or a seed, or if it has logged that it
 reaches no complete copy and serves what it has. A damaged disk gives what it has left, and so does a
@@ -37,7 +37,8 @@ class WholeBeforeServing(Checker):
         return {
             other: keys
             for other in self._ledger.disks
-            if other != node and other not in self._ledger.strangers and other not in self._partial
+            if other != node and other not in self._partial
+            if other not in self._ledger.strangers or other in self._ledger.undecided
             if (keys := self._keys(other)) or other in self._damaged
         }
 
@@ -73,7 +74,12 @@ class WholeBeforeServing(Checker):
     def on_serving(self, node: str, known: set[str]) -> None:
         if node not in self._copying:
             return
-        held = self._held[node]
+        undecided = self._ledger.undecided
+        held = {
+            other: keys
+            for other, keys in self._held[node].items()
+            if other in known or other not in undecided
+        }
         measures = [*(keys for other, keys in held.items() if other in known), *self._copying.pop(node)]
         if node in self._ledger.strangers:
             return
@@ -81,7 +87,7 @@ class WholeBeforeServing(Checker):
         met = [keys for keys in (*measures, *unknown) if not self._missing(node, keys)]
         for passed_on in self._copying.values():
             passed_on += met
-        if not met and not known.isdisjoint(held):
+        if not met and not known.isdisjoint(held.keys() - undecided):
             least = min((self._missing(node, keys) for keys in measures), key=len)
             raise self.fail(f"{node} serves, and lacks {len(least)} keys that others held: {least[:3]}")
 

@@ -494,3 +494,25 @@ def test_an_empty_cluster_that_joins_one_with_data_copies_and_is_no_complete_cop
     assert not any(map(is_ready, new))
     run_until(lambda: all(map(is_whole, new)), [one, *new], 60_000)
     assert roots(new) == roots([one])
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+def test_if_all_nodes_copy_none_serves_before_it_has_compared_with_each(order: tuple[int, ...]) -> None:
+    """The only source is lost and forgotten. Two nodes have nothing of it, and the third has a part."""
+    one = filled()
+    names = ("n2", "n3", "n4")
+    new = [Hand(name, seeds=("n1", *names), start=3 + i, tuning=SLOW) for i, name in enumerate(names)]
+    lucky, *others = (new[i] for i in order)
+
+    def is_data_for_others(send: Send) -> bool:
+        is_data = bool(getattr(codec.decode(send.data), "entries", ()))
+        return is_data and send.to in [hand.address for hand in others]
+
+    run_until(lambda: lucky.store.tree.root.row_count > 0, [one, *new], 10_000, drops=is_data_for_others)
+    run(new, 2 * GIVEN_UP_MS, drops=is_data_for_others)
+    assert [hand.store.tree.root.row_count for hand in others] == [0, 0]
+    assert lucky.replica.forget(one.replica.members(one.now)[0].member.replica, lucky.now)
+    run(new, 30_000, drops=is_data_for_others)
+    assert not any(map(is_whole, others))
+    run_until(lambda: all(map(is_whole, new)), new, 30_000)
+    assert len(roots(new)) == 1
