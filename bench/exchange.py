@@ -1,6 +1,6 @@
 """What a repair costs: comparison bytes and messages between two nodes that differ in few of many entries.
 
-Two replicas over memory stores, and a wire that counts, delivers in a millisecond, and can be cut or made to
+Two replicas over memory stores, and a wire that counts, delivers at once, and can be cut or made to
 lose frames. Nothing here depends on the machine but the time that it takes: the figures are bytes and counts.
 *Comparison* is everything that an exchange sends but the keys and values of the entries that it carries.
 """
@@ -12,13 +12,10 @@ from random import Random
 
 from bench.environment import Figures, write_result
 from kvgossip.config import Tuning
-from kvgossip.model.ids import Address, Key, Kind, StartNumber, make_key
-from kvgossip.model.secret import ClusterSecret
+from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Commit, Now, Send
-from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.node.writing.changes import Write
-from kvgossip.store.memory import MemoryStore
+from kvgossip.sim.world.instant import InstantCluster, Node
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 
@@ -41,39 +38,12 @@ EXCHANGE = (
     | m.ClockShared
     | m.ExchangeOver
 )
-SECRET = ClusterSecret.derive("bench", None)
 BATCH_ROWS = 512
 CUT_MS = 20_000
 """Long enough for each side to give the other one up."""
 SETTLE_MS_MAX = 120_000
-
-
-class Node:
-    """A replica whose commits are performed at once; what it sends waits for the wire."""
-
-    def __init__(self, name: str, seeds: tuple[str, ...], seed: int, now: Now) -> None:
-        self.address = Address(f"{name}:1")
-        self.store = MemoryStore(SECRET.digest_seed)
-        self.sends: list[Send] = []
-        profile = NodeProfile(name, self.address, f"{name}:2", tuple(Address(s) for s in seeds))
-        self.replica = Replica(
-            profile,
-            store=self.store,
-            secret=SECRET,
-            rng=Random(f"{seed} {name}"),
-            start_number=StartNumber(seed + 1),
-            now=now,
-        )
-        self.perform(now)
-
-    def perform(self, now: Now) -> None:
-        while effects := self.replica.take_effects():
-            for effect in effects:
-                if isinstance(effect, Commit):
-                    self.store.write(effect.batch)
-                    self.replica.handle_committed(effect.batch, now)
-                elif isinstance(effect, Send):
-                    self.sends.append(effect)
+STEP_MS = 10
+FRAMES_AT_ONCE_MAX = 1_000_000
 
 
 @dataclass
@@ -98,20 +68,17 @@ class Tally:
             self.entry_bytes += sum(len(entry.key) + len(entry.data) for entry in message.entries)
 
 
-class Pair:
+class Pair(InstantCluster):
     """Two nodes and the wire between them."""
 
     def __init__(self, seed: int) -> None:
-        self.ms = 0
+        super().__init__("bench", seed, Tuning(), frames_at_once_max=FRAMES_AT_ONCE_MAX)
         self.is_cut = True
         self.drop_every = 0
         self.tally = Tally()
         self._exchange_frames = 0
-        self.nodes = (Node("a", (), seed, self.now), Node("b", ("a:1",), seed, self.now))
-
-    @property
-    def now(self) -> Now:
-        return Now(self.ms, 1_700_000_000_000 + self.ms)
+        for _ in range(2):
+            self.add_node(joins=True)
 
     @property
     def is_converged(self) -> bool:
@@ -122,59 +89,41 @@ class Pair:
         """Put all of ``names`` at one node, in batches."""
         for start in range(0, len(names), BATCH_ROWS):
             for name in names[start : start + BATCH_ROWS]:
-                node.replica.write([Write(key_of(name), Value(body + name.encode()))], self.now)
-            node.perform(self.now)
-            self.ms += 1
-
-    def run(self, ms: int) -> None:
-        end = self.ms + ms
-        while self.ms < end:
-            self._step(end)
+                node.replica.write([Write(key_of(name), Value(body + name.encode()))], self.now(node))
+            self.perform(node)
+            self.deliver()
+            self.now_ms += 1
 
     def converge(self) -> Tally:
         """Mend the wire; the exchange frames until both hold the same, and of a second more."""
         self.tally = Tally()
         self.is_cut = False
-        end = self.ms + SETTLE_MS_MAX
+        end = self.now_ms + SETTLE_MS_MAX
         while not self.is_converged:
-            assert self.ms < end, "not converged in time"
-            self._step(end)
-        self.run(1_000)
+            assert self.now_ms < end, "not converged in time"
+            self.advance(STEP_MS)
+        self.advance(1_000)
         tally, self.tally = self.tally, Tally()
         return tally
 
     def cut(self) -> None:
         """Nothing arrives any more, and both sides have noticed."""
         self.is_cut = True
-        self.run(CUT_MS)
+        self.advance(CUT_MS)
 
-    def _step(self, end: int) -> None:
-        """One millisecond; or, with nothing on the wire, up to the next deadline."""
-        in_transit = [(node, send) for node in self.nodes for send in node.sends]
-        for node in self.nodes:
-            node.sends = []
-        deadlines = [node.replica.next_deadline_ms() for node in self.nodes]
-        next_ms = min((d for d in deadlines if d is not None), default=end)
-        self.ms = self.ms + 1 if in_transit else max(self.ms + 1, min(next_ms, end))
-        for sender, send in in_transit:
-            self._carry(sender, send)
-        for node in self.nodes:
-            node.replica.handle_timer(self.now)
-            node.perform(self.now)
-
-    def _carry(self, sender: Node, send: Send) -> None:
+    def passes(self, sender: Node, to: Node, frame: bytes) -> bool:
         if self.is_cut:
-            return
-        message = codec.decode(send.data)
+            return False
+        message = codec.decode(frame)
+        if isinstance(message, m.RumorPush):
+            return False  # or the replication log would repair the differences before anti-entropy does
         if isinstance(message, EXCHANGE):
-            self.tally.count(message, len(send.data))
+            self.tally.count(message, len(frame))
             self._exchange_frames += 1
             if self.drop_every and self._exchange_frames % self.drop_every == 0:
                 self.tally.dropped += 1
-                return
-        receiver = self.nodes[0] if send.to == self.nodes[0].address else self.nodes[1]
-        receiver.replica.receive(sender.address, send.data, self.now)
-        receiver.perform(self.now)
+                return False
+        return True
 
 
 def key_of(name: str) -> Key:
@@ -191,7 +140,7 @@ def measure(*, entries: int = 100_000, differing: int = 100, seed: int = 1) -> F
     pair.write(one, names, b"x" * 80)
     pair.write(one, rng.sample(names, entries // 2), b"y" * 80)
     joined = pair.converge()
-    pair.run(2_000)
+    pair.advance(2_000)
 
     def differ(body: bytes) -> None:
         pair.cut()
@@ -201,9 +150,10 @@ def measure(*, entries: int = 100_000, differing: int = 100, seed: int = 1) -> F
 
     differ(b"1" * 80)
     repair = pair.converge()
-    pair.run(2_000)
+    assert repair.entry_bytes > 0, "anti-entropy did not do the repair"
+    pair.advance(2_000)
     pair.tally = Tally()
-    pair.run(3 * Tuning().exchange_interval_ms)
+    pair.advance(3 * Tuning().exchange_interval_ms)
     equal = pair.tally
     pair.drop_every = 3
     differ(b"2" * 80)

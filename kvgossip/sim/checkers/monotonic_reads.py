@@ -5,8 +5,8 @@ It remembers which values each client has seen gone. None of them may come back,
 
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Key
+from kvgossip.sim.checkers.going_back import GoingBack
 from kvgossip.sim.world.checker import Checker, Visit, lasting_values
-from kvgossip.sim.world.going_back import GoingBack
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.ledger import Ledger
 

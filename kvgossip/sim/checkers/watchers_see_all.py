@@ -6,9 +6,9 @@ wherever it goes on, and whatever happened to nodes and links meanwhile.
 
 from kvgossip.model.ids import Key
 from kvgossip.node.watches.watch import Target
+from kvgossip.sim.checkers.going_back import GoingBack
 from kvgossip.sim.world.checker import Checker, Held, NodeState, lasting_values
 from kvgossip.sim.world.disk_view import writes_in
-from kvgossip.sim.world.going_back import GoingBack
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.ledger import Ledger
 from kvgossip.sim.world.register import Register

@@ -16,8 +16,9 @@ from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Add, Change, Drop, Touch, Write
 from kvgossip.sim.tallies.one_server import FIELDS, HEARD_MS, KEYS, NEAR_MS, WHOLE, OneServer
-from kvgossip.sim.tallies.trio import DOWN_MS, WALL_MS, Node, Trio
+from kvgossip.sim.tallies.trio import DOWN_MS, Trio
 from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.instant import WALL_MS, Node
 
 COLLECTED_MS = 45_000
 """After this time nobody holds a tombstone any more, nor the row of a TTL that was removed."""

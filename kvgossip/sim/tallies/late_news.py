@@ -6,9 +6,10 @@ from kvgossip.model.ids import Key
 from kvgossip.model.tallies.receipt import receipt_key
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Add, Drop, Touch, Write
-from kvgossip.sim.tallies.trio import DOWN_MS, Node, Trio
+from kvgossip.sim.tallies.trio import DOWN_MS, Trio
 from kvgossip.sim.tallies.two_sides import MAP, STR, X, Y
 from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.instant import Node
 
 FORGOTTEN_MS = 120_000
 """After this time nobody holds a tombstone any more."""

@@ -12,8 +12,9 @@ from kvgossip.model.ids import Key, Kind, make_element, make_key, make_whole
 from kvgossip.model.tallies.counted import number_of
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Add, Change, Drop, Touch, Write
-from kvgossip.sim.tallies.trio import WALL_MS, Trio
+from kvgossip.sim.tallies.trio import Trio
 from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.instant import WALL_MS
 
 KEYS = tuple(make_key(Kind.KV, name) for name in (b"a", b"b"))
 WHOLE = make_whole(Kind.MAP, b"m")

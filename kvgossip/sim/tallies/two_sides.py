@@ -6,8 +6,9 @@ from typing import NamedTuple
 from kvgossip.model.ids import Key, Kind, make_element, make_key, make_whole
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Add, Change, Drop, Touch, Write
-from kvgossip.sim.tallies.trio import Node, Trio
+from kvgossip.sim.tallies.trio import Trio
 from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.instant import Node
 
 STR = make_key(Kind.KV, b"a")
 MAP = make_whole(Kind.MAP, b"m")
