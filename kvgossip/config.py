@@ -39,11 +39,9 @@ WIRE_VERSION = 1
 """The version of the protocol between nodes. Nodes with different ones refuse each other."""
 FEATURES = 6
 """What this release understands, as a number that grows. Each node tells it as ``wire_version`` of its member
-record. Release 0.2.0 tells 4. What it would refuse is sent only to members that tell more."""
+record. Release 0.3.0, the oldest that can connect, tells 5. It is sent nothing that it would refuse."""
 TYPES_SINCE = 5
 """Who tells this or more understands numbers that clients add to, renewals, sets and maps."""
-LOG_SINCE = 5
-"""Who tells this or more understands what a push says about the log of its sender's writes."""
 HANDOVER_SINCE = 6
 """Who tells this or more answers a node that leaves, and asks which writes it holds."""
 BACKLOG_SINCE = 6

@@ -34,7 +34,7 @@ ENDS_FORMAT = 2
 """The format of a frontier by which something may go that has ended."""
 NUMBER_MAX = (1 << 32) - 1
 NO_FRONTIER = 0
-"""Names no frontier. Nodes of release 0.2.0 begin without one."""
+"""Names no frontier."""
 
 _HEAD = struct.Struct(">BIQ")
 _ENDS = struct.Struct(">QQ")

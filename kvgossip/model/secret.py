@@ -28,8 +28,6 @@ class ClusterSecret:
     cluster: str
     digest_seed: int
     context_key: bytes
-    handshake_key: bytes
-    """What nodes of release 0.1.0 prove. They are refused, and this shows who they are."""
     check: bytes
     """Kept in the data directory, to notice that the secret has changed. Reveals nothing."""
     plain_key: bytes
@@ -58,7 +56,6 @@ class ClusterSecret:
             cluster=cluster,
             digest_seed=int.from_bytes(key(b"digest")[:8], "big"),
             context_key=key(b"context"),
-            handshake_key=key(b"handshake"),
             check=key(b"check"),
             plain_key=key(b"plain", plain),
             context_keys=(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from xxhash import xxh3_64_intdigest
 
-from kvgossip.config import BACKLOG_SINCE, LOG_SINCE, RumorDirection, RumorTargets, Tuning
+from kvgossip.config import BACKLOG_SINCE, RumorDirection, RumorTargets, Tuning
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.model.member import Member
@@ -191,10 +191,7 @@ class Spreading:
             self._log.close(now_ms)
             return
         members = sorted((peer.member for peer in live), key=lambda member: (member.peer, member.replica))
-        readers = {
-            m.peer: LogPeer(m.peer, m.replica, m.features >= LOG_SINCE, m.features >= BACKLOG_SINCE)
-            for m in members
-        }
+        readers = {m.peer: LogPeer(m.peer, m.replica, m.features >= BACKLOG_SINCE) for m in members}
         readers.pop(table.me.peer, None)  # what this node was before its directory was deleted
         present = {member.replica for member in members}
         down = [peer.member.replica for peer in table.waited_for() if peer.member.replica not in present]

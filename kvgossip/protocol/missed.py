@@ -46,26 +46,15 @@ class _Push(NamedTuple):
 
 
 class Missed:
-    """``takes_many`` is False for a peer of release 0.2.0, which would pass on every entry.
-
-    ``takes_wait`` is False up to release 0.3.0, which would do so if a note announced further pushes.
-    """
+    """``takes_wait`` is False for release 0.3.0, which would forward a push that announces further ones."""
 
     def __init__(
-        self,
-        to: Address,
-        tuning: Tuning,
-        outbox: Outbox,
-        sequences: Iterator[int],
-        *,
-        takes_many: bool,
-        takes_wait: bool,
+        self, to: Address, tuning: Tuning, outbox: Outbox, sequences: Iterator[int], *, takes_wait: bool
     ) -> None:
         self._to = to
         self._tuning = tuning
         self._outbox = outbox
         self._sequences = sequences
-        self._takes_many = takes_many
         self._takes_wait = takes_wait
         self._window = Window(WINDOW_BYTES_MAX)
         self._timer = PushTimer(to, tuning.rumor_timeout_ms, outbox.backlog)
@@ -102,7 +91,7 @@ class Missed:
         latest = list({entry.key: entry for entry in chain(self._unsent, lacked)}.values())
         self._is_much = len(latest) > self._tuning.hot_after_exchange_max
         is_too_much = len(latest) > self._tuning.rumors_hot_max or bytes_of(latest) > LOG_BYTES_MAX
-        if not latest or is_too_much or (self._is_much and (is_limited or not self._takes_many)):
+        if not latest or is_too_much or (self._is_much and is_limited):
             self._unsent.clear()
             return
         self._holds_exchanges = self._is_much and self._has_answered

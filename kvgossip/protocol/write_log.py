@@ -61,11 +61,10 @@ TELL_PARTS = 5
 
 
 class LogPeer(NamedTuple):
-    """A live peer. ``knows_log`` is False for release 0.2.0, which takes every push for a rumor."""
+    """A live peer."""
 
     address: Address
     replica: ReplicaId
-    knows_log: bool
     takes_wait: bool = False
     """True if it understands a note that announces more of what it has missed."""
 
@@ -210,7 +209,6 @@ class WriteLog:
                     self._tuning,
                     self._outbox,
                     self._missed_sequences,
-                    takes_many=peer.knows_log,
                     takes_wait=peer.takes_wait,
                 )
                 timer = PushTimer(peer.address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
@@ -430,7 +428,7 @@ class WriteLog:
             return
         note = self._note()
         for address, reader in self._readers.items():
-            if note.had_to > max(note.had_from, reader.told) and reader.peer.knows_log:
+            if note.had_to > max(note.had_from, reader.told):
                 reader.told = note.had_to
                 self._outbox.send(address, RumorPush(0, (), (), (), note))
 

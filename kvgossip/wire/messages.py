@@ -52,7 +52,7 @@ class Search(IntEnum):
     """Whether a node still looks for its cluster (``node/members/search.py``)."""
 
     UNKNOWN = 0
-    """Release 0.2.0 does not say."""
+    """Not filled in yet: that happens at sending."""
     LOOKING = 1
     """It has seeds at which no member has answered yet."""
     ALONE = 2
@@ -86,7 +86,7 @@ class Hello:
     name: str = ""
     """What people call the sender."""
     features: int = 0
-    """The ``FEATURES`` of its release, filled in at sending; 0 from release 0.2.0."""
+    """The ``FEATURES`` of its release, filled in at sending."""
     repair_bytes_per_s: int = 0
     """The sender's bandwidth limit for repair, filled in at sending; 0 if it has none."""
 

@@ -11,6 +11,7 @@ from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.model.ids import Address
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.runtime.links.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, Introduction
+from kvgossip.runtime.links.tls_sign import TlsSign
 
 TIMEOUT_S = 5.0
 BINARY, TEXT, CONTINUATION, PING = 2, 1, 0, 9
@@ -46,7 +47,8 @@ class RawPeer:
 
     def shake_hands(self, secret: ClusterSecret, said: list[bytes] | None = None) -> None:
         """Raises ``HandshakeError`` if the node refuses. ``said`` collects the frames that were sent."""
-        introduction = Introduction(secret.cluster, NOBODY, urandom(INSTANCE_BYTES), urandom(NONCE_BYTES))
+        nonce = (TlsSign.PLAIN.value + urandom(NONCE_BYTES))[:NONCE_BYTES]
+        introduction = Introduction(secret.cluster, NOBODY, urandom(INSTANCE_BYTES), nonce)
         handshake = Handshake(introduction, secret.plain_key, is_dialler=True)
         frame = handshake.start()
         while not handshake.is_done:

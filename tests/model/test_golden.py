@@ -142,7 +142,6 @@ GOLDEN: dict[str, str] = {
     "bytes digest": "501a61a6373f42f87c7f183f347f67cb",
     "digest seed": "95557ada4e8f82a5",
     "context key": "67e6bb9f7c32e75438f0ae30934b6355c677f00c9a5bb01ee75214b4ad314e75",
-    "handshake key": "817b5b33f0b3fe316141378a8f53be5ad903df6a1fa575e5207641456b3539b9",
     "check": "1ca2631f5cb3e5533dfe5ad836eadd4ce4c75258cb27a668b59e11573cc20389",
     "context with a cloud": (
         "AgAAAAIBAgMEBQYHCAAAAAAAAAEt__79_Pv6-fgAAAAAAAAAAgAAAAAAAAADAAAAAAAAAAcAAAAAAAAABwECAwQFBg"
@@ -200,7 +199,6 @@ def test_the_digest_tells_kind_key_and_every_byte_of_the_entry_apart() -> None:
 def test_the_keys_derived_from_a_secret_stand_still() -> None:
     assert f"{SECRET.digest_seed:016x}" == GOLDEN["digest seed"]
     assert SECRET.context_key.hex() == GOLDEN["context key"]
-    assert SECRET.handshake_key.hex() == GOLDEN["handshake key"]
     assert SECRET.check.hex() == GOLDEN["check"]
 
 

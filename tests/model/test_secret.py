@@ -22,8 +22,7 @@ SAVED = {
 def test_nodes_prove_what_was_typed(saved: bytes) -> None:
     secret = ClusterSecret.derive("c", saved)
     assert secret.plain_key == CLEAN.plain_key
-    assert secret.handshake_key != CLEAN.handshake_key, "release 0.1.0 takes all bytes"
-    assert secret.digest_seed != CLEAN.digest_seed, "so do the digests in its directories"
+    assert secret.digest_seed != CLEAN.digest_seed, "the digests in directories of 0.1.0 take all bytes"
 
 
 @pytest.mark.parametrize("secret", [b"\xff\xfe" + bytes(range(30)), b"\xff\xfe" + b"\x00\xd8" * 10])

@@ -13,7 +13,7 @@ PEER = Address("n2:1")
 
 def test_a_log_with_too_many_bytes_leaves_its_peer_to_an_exchange() -> None:
     log = WriteLog(Tuning(), Outbox(), StartNumber(1))
-    log.set_peers([LogPeer(PEER, ReplicaId(2), True)], down=(), members=7, now_ms=0)
+    log.set_peers([LogPeer(PEER, ReplicaId(2))], down=(), members=7, now_ms=0)
     entry = Carried(Key(b"\1k"), bytes(4_094))
     log.add([entry] * (LOG_BYTES_MAX // 4_096), {}, 0)
     assert log.take_skipping() == []

@@ -18,7 +18,7 @@ def entries(names: str, data: bytes = b"1") -> tuple[Carried, ...]:
 class Hand:
     """More than three keys are much, and more than twenty too much."""
 
-    def __init__(self, *, takes_many: bool = True, takes_wait: bool = False, **changes: int) -> None:
+    def __init__(self, *, takes_wait: bool = False, **changes: int) -> None:
         tuning = with_tuning(hot_after_exchange_max=3, rumors_hot_max=20, **changes)
         self.outbox = Outbox()
         self.missed = Missed(
@@ -26,7 +26,6 @@ class Hand:
             tuning,
             self.outbox,
             count(MISSED_SEQUENCES),
-            takes_many=takes_many,
             takes_wait=takes_wait,
         )
 
@@ -78,11 +77,6 @@ def test_too_much_is_left_to_the_exchange_at_once() -> None:
     hand = Hand()
     assert hand.begin(entries("abcdefghijklmnopqrstu")) == []
     assert (len(hand.missed), hand.missed.busy_until_ms) == (0, 0)
-
-
-def test_release_0_2_0_gets_little_but_not_much() -> None:
-    assert len(Hand(takes_many=False).begin(entries("xyz"))) == 1
-    assert Hand(takes_many=False).begin(entries("wxyz")) == []
 
 
 def test_what_is_lost_is_sent_again_when_the_peer_is_heard() -> None:

@@ -19,7 +19,7 @@ from kvgossip.protocol.write_log import (
 from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
 from tests.protocol.stores import kv, with_tuning
 
-A, B, C = (LogPeer(Address(f"{name}:1"), ReplicaId(ord(name)), knows_log=True) for name in "abc")
+A, B, C = (LogPeer(Address(f"{name}:1"), ReplicaId(ord(name))) for name in "abc")
 MEMBERS = 7
 FIRST = LOG_SEQUENCES
 Sent = list[tuple[Address, RumorPush]]
@@ -96,15 +96,10 @@ def test_the_next_push_says_it_in_the_place_of_an_empty_one() -> None:
     assert hand.timer(100) == []
 
 
-@pytest.mark.parametrize(
-    ("peers", "told"), [((A,), []), ((A, B._replace(knows_log=False)), ["a:"])], ids=["alone", "0.2.0"]
-)
-def test_no_empty_push_goes_to_a_peer_that_holds_nothing_back(
-    peers: tuple[LogPeer, ...], told: list[str]
-) -> None:
-    hand = Hand(*peers)
+def test_no_empty_push_goes_to_an_only_peer_which_holds_nothing_back() -> None:
+    hand = Hand(A)
     hand.answer(hand.send("x"), 3)
-    assert shown(hand.timer(100)) == told
+    assert shown(hand.timer(100)) == []
 
 
 def test_writes_gather_longer_behind_an_unanswered_push_and_wait_behind_two() -> None:

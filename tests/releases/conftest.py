@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.cli.demo.local_cluster import TUNING_PREFIX
 from tests.releases.nodes import Code
-from tests.releases.release import COMPATIBLE, RELEASES, SECOND, Release, unpack
+from tests.releases.release import COMPATIBLE, RELEASES, Release, unpack
 
 
 @pytest.fixture(scope="session", params=RELEASES, ids=lambda release: release.name)
@@ -34,12 +34,6 @@ def compatible(request: pytest.FixtureRequest) -> Release:
 def released(compatible: Release, shared: Path) -> Code:
     """The code of each compatible release."""
     return compatible.build(shared)
-
-
-@pytest.fixture(scope="session")
-def code_0_2_0(shared: Path) -> Code:
-    """For what only that release does: it needs a certificate for TLS, and reads secret files differently."""
-    return SECOND.build(shared)
 
 
 @pytest.fixture

@@ -107,10 +107,9 @@ class LoadClient:
 class Load:
     """Some clients, and all that they have written in any number of phases."""
 
-    def __init__(self, *, with_types: bool = False) -> None:
-        """``with_types`` adds a client for counters, sets, maps and TTLs, which need 0.3.0 or later."""
+    def __init__(self) -> None:
         self._clients = [LoadClient(f"client{number}") for number in range(CLIENTS)]
-        self._typed = [TypedClient()] if with_types else []
+        self._typed = [TypedClient()]
 
     @contextmanager
     def running(self, nodes: Sequence[NodeProcess]) -> Iterator[None]:

@@ -7,7 +7,7 @@ A folder beside this file is a release:
     data.json       what a reader of these directories must see
 
 ``test_data_directory.py`` opens the directories of each release with the present code. The other tests run
-the releases in ``COMPATIBLE`` beside the present code. Nodes of 0.1.0 are refused (``test_refused.py``).
+the releases in ``COMPATIBLE`` beside the present code. Older nodes are refused (``test_refused.py``).
 
 To add a release, say 0.4.0, add it to ``RELEASES`` with its commit and let its own code write its folder:
 
@@ -80,7 +80,7 @@ RELEASES = (
 )
 
 FIRST, SECOND, LAST = RELEASES[0], RELEASES[1], RELEASES[-1]
-COMPATIBLE = RELEASES[1:]
+COMPATIBLE = RELEASES[2:]
 """The releases whose nodes work in one cluster with the present code."""
 
 

@@ -9,7 +9,7 @@ import pytest
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster
-from tests.releases.release import FIRST, PRESENT, Release, unpack
+from tests.releases.release import FIRST, PRESENT, SECOND, Release, unpack
 from tests.releases.seen import (
     KINDS,
     Directory,
@@ -61,15 +61,17 @@ def test_a_directory_of_a_release_opens_whole(release: Release, data: Path, name
 
 
 @pytest.mark.usefixtures("keeps_expired")
-def test_a_cluster_of_0_1_0_that_was_stopped_starts_as_this_release(tmp_path: Path) -> None:
-    """The way from there without a stop leads by release 0.2.0."""
-    unpack(FIRST.data, tmp_path)
-    contents = FIRST.read_contents()
+@pytest.mark.parametrize("old", [FIRST, SECOND], ids=lambda release: release.name)
+def test_an_old_cluster_that_was_stopped_starts_as_this_release(old: Release, tmp_path: Path) -> None:
+    """The member records on its disks still name the old release."""
+    unpack(old.data, tmp_path)
+    contents = old.read_contents()
     with MixedCluster(contents.cluster, tmp_path, tmp_path / "secret") as cluster:
         nodes = [cluster.add(name, PRESENT) for name in contents.directories]
         cluster.wait_converged()
         for node in nodes:
             check_rows(node, contents.directories["killed"].rows, may_forget=True)
+            assert call(node, "POST", "/v1/kv/upgraded?add=1").status < 300
 
 
 def check_rows(node: NodeProcess, rows: Iterable[Row], *, may_forget: bool = False) -> None:

@@ -15,13 +15,13 @@ SECRET = b"a secret for this test\r\n"
 
 
 def test_a_node_whose_secret_file_has_a_mark_joins_a_cluster_that_has_none(
-    code_0_2_0: Code, tmp_path: Path
+    released: Code, tmp_path: Path
 ) -> None:
     marked, clean = tmp_path / "marked", tmp_path / "clean"
     marked.write_bytes(MARK + SECRET)
     clean.write_bytes(SECRET)
     with MixedCluster("marked", tmp_path, clean) as cluster:
-        old = cluster.add("old", code_0_2_0)
+        old = cluster.add("old", released)
         cluster.wait_converged()
         cluster.secret = marked
         new = cluster.add("new", PRESENT)
@@ -35,13 +35,13 @@ def test_a_node_whose_secret_file_has_a_mark_joins_a_cluster_that_has_none(
 
 
 def test_a_cluster_whose_secret_file_has_a_mark_is_upgraded_and_then_gets_a_clean_one(
-    code_0_2_0: Code, tmp_path: Path
+    released: Code, tmp_path: Path
 ) -> None:
     marked, clean = tmp_path / "marked", tmp_path / "clean"
     marked.write_bytes(MARK + SECRET)
     clean.write_bytes(SECRET)
     with MixedCluster("marked", tmp_path, marked) as cluster:
-        nodes = [cluster.add("one", code_0_2_0), cluster.add("two", code_0_2_0)]
+        nodes = [cluster.add("one", released), cluster.add("two", released)]
         cluster.wait_converged()
         call(nodes[0], "PUT", "/v1/kv/before", b"the upgrade")
         for node in nodes:

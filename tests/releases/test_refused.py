@@ -1,4 +1,4 @@
-"""A node of release 0.1.0 knocks: both sides hear why it is refused, and keep what they have."""
+"""Nodes of releases before 0.3.0 are refused: both sides log why, and keep what they have."""
 
 from pathlib import Path
 
@@ -7,24 +7,25 @@ import pytest
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.runtime.links.refusal import RELEASE_IS_OUTDATED
 from tests.faults.calls import call, status
-from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, complaints, wait_until
-from tests.releases.release import FIRST, PRESENT, SECOND
+from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, wait_until
+from tests.releases.release import FIRST, LAST, PRESENT, SECOND, Release
+from tests.releases.test_replaced_node import names
 
 pytestmark = pytest.mark.long
 
-FRONTIER_IS_UNKNOWN = "message type 68 is unknown"
 
-
-def told(node: NodeProcess) -> list[str]:
+def told(node: NodeProcess, event: str = "peer-refused") -> list[str]:
     """The lines of its log that say why."""
-    return [line for line in node.log.read_text().splitlines() if RELEASE_IS_OUTDATED in line]
+    lines = node.log.read_text().splitlines()
+    return [line for line in lines if RELEASE_IS_OUTDATED in line and f'"{event}"' in line]
 
 
 @pytest.mark.parametrize("dials", ["old", "new"])
-def test_a_node_of_0_1_0_and_a_present_one_refuse_each_other_and_serve_on(
-    shared: Path, tmp_path: Path, dials: str
+@pytest.mark.parametrize("old", [FIRST, SECOND], ids=lambda release: release.name)
+def test_an_old_node_and_a_present_one_refuse_each_other_and_serve_on(
+    old: Release, shared: Path, tmp_path: Path, dials: str
 ) -> None:
-    codes = {"old": FIRST.build(shared), "new": PRESENT}
+    codes = {"old": old.build(shared), "new": PRESENT}
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("refused", tmp_path, tmp_path / "secret") as cluster:
         first = "new" if dials == "old" else "old"
@@ -35,7 +36,7 @@ def test_a_node_of_0_1_0_and_a_present_one_refuse_each_other_and_serve_on(
         counter = "dials" if dials == "new" else "openings_failed"
         tried = status(nodes["new"])["counters"][counter]
         wait_until(lambda: status(nodes["new"])["counters"][counter] > tried + 1, "it is tried again")
-        assert len(told(nodes["new"])) == 1
+        assert len(told(nodes["new"])) == len(told(nodes["new"], "release-refused")) == 1
 
         for name, node in nodes.items():
             assert call(node, "PUT", "/v1/kv/own", name.encode()).status == 201
@@ -44,17 +45,14 @@ def test_a_node_of_0_1_0_and_a_present_one_refuse_each_other_and_serve_on(
             assert call(node, "GET", "/v1/kv/own").body == name.encode()
 
 
-def test_a_member_of_0_1_0_beside_one_of_0_2_0_does_no_harm_to_a_present_one(
+def test_a_member_of_0_2_0_beside_one_of_0_3_0_does_no_harm_to_a_present_one(
     shared: Path, tmp_path: Path
 ) -> None:
-    """Somebody upgrades to this release before the last node runs 0.2.0.
-
-    The node of 0.2.0 learns a frontier then. It tells that to the one of 0.1.0, if that opens an exchange.
-    """
+    """Somebody upgrades to this release before the last node runs 0.3.0."""
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("early", tmp_path, tmp_path / "secret") as cluster:
-        old = cluster.add("old", FIRST.build(shared))
-        between = cluster.add("between", SECOND.build(shared))
+        old = cluster.add("old", SECOND.build(shared))
+        between = cluster.add("between", LAST.build(shared))
         cluster.wait_converged()
         assert call(old, "PUT", "/v1/kv/kept", b"1").status == 201
         assert call(old, "PUT", "/v1/kv/deleted", b"1").status == 201
@@ -62,17 +60,17 @@ def test_a_member_of_0_1_0_beside_one_of_0_2_0_does_no_harm_to_a_present_one(
         new = cluster.add("new", PRESENT)
         new.wait_ready(DEADLINE_S)
         wait_until(lambda: told(new), "the log of the new node names the remedy")
+        wait_until(lambda: call(new, "GET", "/v1/kv/deleted").status == 200, "the new node has the data")
+        wait_until(lambda: "old" in names(new), "the new node has heard of the old one")
         assert call(new, "DELETE", "/v1/kv/deleted").status == 204
+        assert call(new, "POST", "/v1/kv/visits?add=1").problem == "old-member"
+        wait_until(lambda: call(old, "GET", "/v1/kv/deleted").status == 404, "0.3.0 has passed the delete on")
 
-        old.stop()
-        for line in complaints(old):
-            assert FRONTIER_IS_UNKNOWN in line
-            assert between.peer in line
-        old.log.write_text("")
-        cluster.start(old, PRESENT)
-        between.stop()
-        cluster.start(between, PRESENT)
+        for node in (old, between):
+            cluster.stop(node)
+            cluster.start(node, PRESENT)
         cluster.wait_converged()
         for node in cluster.nodes:
             assert call(node, "GET", "/v1/kv/kept").body == b"1"
             assert call(node, "GET", "/v1/kv/deleted").status == 404
+            assert call(node, "POST", "/v1/kv/visits?add=1").status < 300

@@ -27,7 +27,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
     contents = compatible.read_contents()
     assert released.imported() == released.folder != PRESENT.folder
     assert PRESENT.imported() == PRESENT.folder
-    load = Load(with_types=compatible.has_types)
+    load = Load()
     with MixedCluster(contents.cluster, tmp_path, tmp_path / "secret") as cluster:
         old = [cluster.add(name, released) for name in ("stopped", "killed", "empty")]
         cluster.wait_converged()
@@ -64,11 +64,9 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
             check_readings(node, readings)
 
 
-def test_a_node_goes_back_to_a_release_and_comes_again(
-    compatible: Release, released: Code, tmp_path: Path
-) -> None:
+def test_a_node_goes_back_to_a_release_and_comes_again(released: Code, tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
-    load = Load(with_types=compatible.has_types)
+    load = Load()
     with MixedCluster("back", tmp_path, tmp_path / "secret") as cluster:
         one, two = cluster.add("one", released), cluster.add("two", released)
         cluster.wait_converged()
@@ -91,12 +89,12 @@ def test_a_node_goes_back_to_a_release_and_comes_again(
 
 @pytest.mark.parametrize("asking", ["old", "new"])
 def test_an_old_node_that_was_away_gets_all_from_a_new_one(
-    compatible: Release, released: Code, tmp_path: Path, asking: str
+    released: Code, tmp_path: Path, asking: str
 ) -> None:
     """It has no rows when it comes back. The node with the lesser address asks for the exchange."""
     (tmp_path / "secret").write_text("a secret for this test")
     lesser, greater = sorted(free_addresses(2))
-    load = Load(with_types=compatible.has_types)
+    load = Load()
     with MixedCluster("away", tmp_path, tmp_path / "secret") as cluster:
         old = cluster.add("old", released, peer=lesser if asking == "old" else greater)
         new = cluster.add("new", PRESENT, peer=greater if asking == "old" else lesser)

@@ -1,40 +1,17 @@
-"""A release with and without TLS, and the present code that allows it, in one cluster."""
+"""Encryption and compression of the links between a release and the present code."""
 
 from pathlib import Path
 
 import pytest
 
-from kvgossip.runtime.links.refusal import TLS_IS_REFUSED
 from kvgossip.security.certificate import Certificate, CertificateFiles
 from tests.between import Decrypter, running
 from tests.faults.calls import put, status
-from tests.releases.load import Load
 from tests.releases.nodes import DEADLINE_S, Code, MixedCluster, know_each_other, wait_until
 from tests.releases.release import LAST, PRESENT
 from tests.security.certificates import write_authority, write_certificate
 
 pytestmark = pytest.mark.long
-
-
-@pytest.mark.parametrize("is_old_first", [True, False])
-def test_a_node_that_allows_tls_works_with_one_that_has_none(
-    code_0_2_0: Code, tmp_path: Path, is_old_first: bool
-) -> None:
-    (tmp_path / "secret").write_text("a secret for this test")
-    flags = ("--tls", "allow", "--tls-cert", str(write_certificate(tmp_path / "node.pem")))
-    load = Load()
-    with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
-        if is_old_first:
-            cluster.add("old", code_0_2_0)
-        cluster.add("new", PRESENT, flags=flags)
-        if not is_old_first:
-            cluster.add("old", code_0_2_0)
-        cluster.wait_converged()
-        with load.running(cluster.nodes):
-            load.wait_served(cluster.nodes, 10)
-        cluster.wait_converged()
-        for node in cluster.nodes:
-            load.check_kept(node)
 
 
 def test_links_between_versions_that_both_have_a_certificate_are_encrypted(
@@ -49,48 +26,20 @@ def test_links_between_versions_that_both_have_a_certificate_are_encrypted(
         assert not any('"peer-without-tls"' in node.log.read_text() for node in cluster.nodes)
 
 
-@pytest.mark.parametrize("is_old_first", [True, False])
-def test_a_release_without_tls_stays_a_member_until_its_upgrade_encrypts_the_link(
-    code_0_2_0: Code, tmp_path: Path, is_old_first: bool
-) -> None:
-    (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
-        first = cluster.add("a", code_0_2_0 if is_old_first else PRESENT)
-        second = cluster.add("b", PRESENT if is_old_first else code_0_2_0)
-        cluster.wait_converged()
-        old, new = (first, second) if is_old_first else (second, first)
-        assert status(new)["unencrypted_links"] == [old.peer]
-        assert "is not encrypted: it runs release 0.2.0; upgrade it" in new.log.read_text()
-        cluster.stop(old)
-        cluster.start(old, PRESENT)
-        cluster.wait_converged()
-        assert status(new)["unencrypted_links"] == status(old)["unencrypted_links"] == []
-
-
 @pytest.mark.parametrize(
     ("flags", "is_encrypted"),
     [((), True), (("--tls", "allow"), True), (("--tls", "allow", "--tls-ca"), False)],
     ids=["require", "allow", "authority"],
 )
 def test_a_secret_alone_is_enough_beside_a_release_that_has_a_certificate(
-    code_0_2_0: Code, tmp_path: Path, flags: tuple[str, ...], is_encrypted: bool
+    released: Code, tmp_path: Path, flags: tuple[str, ...], is_encrypted: bool
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
-        old = cluster.add("old", code_0_2_0, flags=with_certificate(tmp_path, flags))
+        old = cluster.add("old", released, flags=with_certificate(tmp_path, flags))
         new = cluster.add("new", PRESENT)
         cluster.wait_converged()
         assert status(new)["unencrypted_links"] == ([] if is_encrypted else [old.peer])
-
-
-def test_a_release_that_wants_certificates_of_an_authority_gives_the_reason(
-    code_0_2_0: Code, tmp_path: Path
-) -> None:
-    (tmp_path / "secret").write_text("a secret for this test")
-    with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
-        cluster.add("old", code_0_2_0, flags=with_certificate(tmp_path, ("--tls-ca",)))
-        new = cluster.add("new", PRESENT)
-        wait_until(lambda: TLS_IS_REFUSED in new.log.read_text(), "the new node says what is missing")
 
 
 @pytest.mark.parametrize("is_old_first", [True, False])

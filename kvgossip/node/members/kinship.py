@@ -17,8 +17,7 @@ A node first looks who is at its seeds, and then asks one of them. So it never b
 even for a moment. While it takes over an identity, it talks to no new node. That cluster may take another
 identity before the node has become a member. Then the node follows its *guide*, which told it the first one.
 
-Release 0.2.0 always keeps the elder identity. A directory of release 0.1.0 has none, so its first start makes
-one.
+A directory of release 0.1.0 has no identity, so its first start makes one.
 """
 
 from collections.abc import Iterable, Sequence
@@ -246,8 +245,6 @@ class Kinship:
         """True if their identity becomes that of both."""
         if theirs.id == mine.id:
             return theirs < mine
-        if hello.search is Search.UNKNOWN:
-            return theirs < mine or (hello.has_data and not self._is_settled)
         my_rank = self._has_data and (Search.SETTLED if self._is_settled else self.search.state)
         their_rank = hello.has_data and hello.search
         return their_rank > my_rank if their_rank != my_rank else theirs < mine

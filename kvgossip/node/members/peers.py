@@ -32,9 +32,6 @@ from kvgossip.store.base import Store
 from kvgossip.wire import messages as m
 
 META_MEMBERS = "member/"
-RELEASE_TOO_OLD = (
-    "its release does not support counters, TTL resets, sets or maps, which this cluster uses; upgrade it"
-)
 HELD_MAX = 32
 """Messages that wait until one address has said what it knows of this node. More are dropped; their machines
 send them again."""
@@ -74,8 +71,6 @@ class Peers:
         self._journal = journal
         self._tuning = tuning
         self._held: dict[Address, list[m.Message]] = {}
-        self._refused: set[Address] = set()
-        """Nodes whose release is too old."""
         self.acquaintances = Acquaintances(outbox, lambda r: staging.committed_clock.greatest(r))
         rows = _read_members(store, journal)
         self._since_wall_ms = {
@@ -139,8 +134,7 @@ class Peers:
         me = self._me.known()
         if hello.me.replica == me.replica:
             return False, f"the node at {sender} has the same replica ID"
-        is_kin = self.kinship.meet(sender, hello, me.start_number, now_ms)
-        if not is_kin or self._is_too_old(sender, hello):
+        if not self.kinship.meet(sender, hello, me.start_number, now_ms):
             self.acquaintances.refuse(sender, hello, me)
             return False, None
         copied = None
@@ -155,17 +149,6 @@ class Peers:
             for message in self._held.pop(sender, ()):
                 self._outbox.send(sender, message)
         return is_new, copied
-
-    def _is_too_old(self, sender: Address, hello: m.Hello) -> bool:
-        """True if the release of a node would refuse entries that this one holds, and never finish an
-        exchange."""
-        is_too_old = self._staging.has_types and hello.features < TYPES_SINCE
-        if is_too_old and sender not in self._refused:
-            self._refused.add(sender)
-            self._journal.log("release-refused", peer=sender, member=hello.name, reason=RELEASE_TOO_OLD)
-        elif not is_too_old:
-            self._refused.discard(sender)
-        return is_too_old
 
     def accepts(self, sender: Address, message: m.Message) -> bool:
         """True if whoever is at ``sender`` has said enough of itself for this message."""
@@ -314,7 +297,6 @@ class Peers:
         if self.acquaintances.replica_at(address) in (replica, None):
             self.acquaintances.forget(address)
             self._held.pop(address, None)
-            self._refused.discard(address)
 
     def check_invariants(self) -> None:
         self.membership.check_invariants()
@@ -334,7 +316,10 @@ class Peers:
     # -- queries
 
     def refusal_of_types(self) -> Refused | None:
-        """Why nobody can add to numbers, renew values or write sets and maps yet; None if that works."""
+        """Why nobody can add to numbers, renew values or write sets and maps yet; None if that works.
+
+        A member of release 0.2.0 has no link to this node, but may have one to a node of 0.3.0.
+        """
         for peer in self.membership.table.waited_for():
             member = peer.member
             if member.features < TYPES_SINCE:

@@ -14,9 +14,8 @@ frame are the same in all versions. DUPLICATE, in place of PROOF or WELCOME, say
 the two has opened meanwhile. The handshake shows that a peer holds the secret, and which address it
 advertises. Which replica lives there is said, and checked, in the layers above.
 
-**Release 0.1.0** proves another key of the same secret (``model/secret.py``), and is refused. It gets the
-reason once it has proven that key, so that strangers do not fill the log. A dialler of a later release ends
-its nonce with ``KNOWS_PLAIN``, by which an acceptor of release 0.2.0 chooses the key, too.
+**Releases before 0.3.0** have no TLS sign in their nonce (``tls_sign.py``). They are refused at their first
+frame, like a node of another cluster.
 
 **Several secrets.** An acceptor proves the first of its secrets. A dialler accepts a proof of any secret that
 it holds, and proves the same one. So while a cluster changes its secret, either of two nodes reaches the
@@ -27,9 +26,9 @@ session, as each side sees them. A relay that decrypts has one session with each
 through it is valid, even if it has the acceptor's certificate and key. Without TLS both values are empty, and
 the nonces tell whether TLS was broken on the way (``tls_sign.py``).
 
-Releases 0.2.0 and 0.3.0 cover the certificate alone. A later node puts ``BINDS_CHANNEL`` into its nonce, and
-the proofs cover the channel binding if both nonces have it. The nonces are under the proofs themselves, so a
-relay that removes the marker gets no link either.
+Release 0.3.0 covers the certificate alone. A later node puts ``BINDS_CHANNEL`` into its nonce, and the proofs
+cover the channel binding if both nonces have it. The nonces are under the proofs themselves, so a relay that
+removes the marker gets no link either.
 
 Each start of a process draws an *instance number*. A node that reaches itself by a name that it did not know
 as its own finds its own instance number in the ANSWER.
@@ -50,7 +49,6 @@ from kvgossip.runtime.links.refusal import (
     SECRETS_DIFFER,
     SECRETS_DIFFER_OR_TAPPED,
     TLS_IS_BROKEN,
-    TLS_IS_REFUSED,
     TLS_IS_WANTED,
     clusters_differ,
     is_about_address,
@@ -66,7 +64,7 @@ HANDSHAKE_BYTES_MAX = 1_024
 """No frame of a handshake is larger: two names of at most 262 characters, two numbers, a proof."""
 REASON_CHARS_MAX = 200
 KNOWS_PLAIN = b"plain\x00\x01\x02"
-"""The end of a dialler's nonce."""
+"""The end of a dialler's nonce. Without it, release 0.3.0 takes the dialler for a node of 0.1.0."""
 BINDS_CHANNEL = b"cb\x00\x01"
 """Follows the TLS sign in a nonce that is sent over TLS. At least 12 random bytes remain.
 
@@ -171,15 +169,14 @@ class Handshake:
         *,
         is_dialler: bool,
         accepted: Sequence[bytes] = (),
-        outdated_key: bytes | None = None,
         certificate_hash: bytes = b"",
         channel_binding: bytes = b"",
     ) -> None:
         """``key`` is the one that this side proves.
 
-        ``accepted``: keys of other secrets, which a dialler accepts. ``outdated_key``: the one that release
-        0.1.0 proves. ``certificate_hash``: that of the accepting side, as this side sees it.
-        ``channel_binding``: that of this side's TLS session. Both are empty without TLS.
+        ``accepted``: keys of other secrets, which a dialler accepts. ``certificate_hash``: that of the
+        accepting side, as this side sees it. ``channel_binding``: that of this side's TLS session. Both are
+        empty without TLS.
         """
         mine = _marked(mine, is_dialler=is_dialler, is_encrypted=bool(certificate_hash))
         self.is_done = False
@@ -190,7 +187,6 @@ class Handshake:
         self._peer_raw = b""
         self._key = key
         self._accepted = accepted
-        self._outdated_key = outdated_key
         self._certificate_hash = certificate_hash
         self._channel_binding = channel_binding
         self._is_dialler = is_dialler
@@ -200,11 +196,6 @@ class Handshake:
     def address(self) -> Address:
         """The address that this node gives to the peer."""
         return self._mine.address
-
-    @property
-    def is_with_0_1_0(self) -> bool:
-        """True if the peer, as it says itself, runs release 0.1.0. It will be refused."""
-        return self._key == self._outdated_key
 
     def start(self) -> bytes | None:
         """The first frame; None for the acceptor, who waits."""
@@ -235,7 +226,6 @@ class Handshake:
                 return self._receive_answer(body)
             case _Frame.PROOF:
                 self._check_proof(body)
-                self._check_release()
                 self._check_address()
                 self.is_done = True
                 return _Frame.WELCOME.value
@@ -245,20 +235,15 @@ class Handshake:
 
     def _receive_hello(self, body: bytes) -> bytes:
         self._adopt(body)
-        assert self.peer is not None
-        if self._outdated_key is not None and not self.peer.nonce.endswith(KNOWS_PLAIN):
-            self._key = self._outdated_key
         self._expected = _Frame.PROOF
         return _Frame.ANSWER.value + self._proof(is_dialler=False) + self._mine_raw
 
     def _receive_answer(self, body: bytes) -> bytes:
         self._adopt(body[_MAC_BYTES:])
         proof = body[:_MAC_BYTES]
-        held = [key for key in (self._key, *self._accepted, self._outdated_key) if key is not None]
         proven = self._proven(is_dialler=False)
-        self._key = next((key for key in held if mac_is_valid(key, proven, proof)), self._key)
+        self._key = next((key for key in self._accepted if mac_is_valid(key, proven, proof)), self._key)
         self._check_proof(proof)
-        self._check_release()
         assert self.peer is not None
         if self.peer.instance == self._mine.instance:
             raise SelfReachedError("the address is this node's own", peer=self.peer.address)
@@ -272,14 +257,11 @@ class Handshake:
         if self.peer.cluster != self._mine.cluster:
             theirs, mine = _printable(self.peer.cluster), self._mine.cluster
             raise self._error(clusters_differ(theirs=repr(theirs), mine=repr(mine)))
-        signs = {TlsSign.read(self._mine.nonce), TlsSign.read(self.peer.nonce)}
-        if signs == {TlsSign.ANY} and not self._certificate_hash:
-            raise self._error(TLS_IS_BROKEN)
-
-    def _check_release(self) -> None:
-        """Only after the proof."""
-        if self.is_with_0_1_0:
+        sign = TlsSign.read(self.peer.nonce)
+        if sign is None:
             raise self._error(RELEASE_IS_OUTDATED)
+        if sign is TlsSign.read(self._mine.nonce) is TlsSign.ANY and not self._certificate_hash:
+            raise self._error(TLS_IS_BROKEN)
 
     def _check_address(self) -> None:
         """Only after the proofs, so that what an acceptor learns from it comes from a member."""
@@ -303,8 +285,9 @@ class Handshake:
         """The reason of the peer's refusal, with what this side knows of the connection."""
         if reason == SECRETS_DIFFER:
             return self._secrets_differ
-        uses_tls = TlsSign.read(self._mine.nonce) in (TlsSign.ANY, TlsSign.AUTHORITY)
-        return TLS_IS_REFUSED if reason == TLS_IS_WANTED and uses_tls else reason
+        if reason == TLS_IS_WANTED and TlsSign.read(self._mine.nonce) is not TlsSign.PLAIN:
+            return RELEASE_IS_OUTDATED  # a later release would have read in the sign that this node uses TLS
+        return reason
 
     def _proven(self, *, is_dialler: bool) -> bytes:
         """The bytes under the proof of the dialler, or else of the acceptor."""

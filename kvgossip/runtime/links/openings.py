@@ -125,8 +125,7 @@ class Openings:
 
         async def check(handshake: Handshake) -> None:
             assert handshake.peer is not None
-            lacks_tls = self._tls is not None and self._tls.is_required and not sock.certificate_hash
-            if lacks_tls and not handshake.is_with_0_1_0:
+            if self._tls is not None and self._tls.is_required and not sock.certificate_hash:
                 reason = why_refused(self._sign, TlsSign.read(handshake.peer.nonce))
                 raise HandshakeError(reason, peer=handshake.peer.address)
             self._check_network(sock, handshake.peer)
@@ -224,7 +223,6 @@ class Openings:
             secret.plain_key,
             is_dialler=is_dialler,
             accepted=[other.plain_key for other in secret.others],
-            outdated_key=secret.handshake_key,
             certificate_hash=sock.certificate_hash,
             channel_binding=channel_binding(sock.get_extra_info("ssl_object")),
         )

@@ -25,8 +25,8 @@ MET_OVER_INTERNET = (
     " or use kvgossip invite"
 )
 RELEASE_IS_OUTDATED = (
-    "release 0.1.0 can share a cluster with 0.2.0, but not with later releases: upgrade the older of the two"
-    " nodes to 0.2.0 first"
+    "one of the two nodes runs release 0.2.0 or older, which cannot share a cluster with releases after"
+    " 0.3.0: upgrade through 0.3.0, or stop all nodes and upgrade them together"
 )
 MAY_BE_ON_LOOPBACK = (
     "it may be listening on loopback only; start it with --seeds, or with --peer-listen 0.0.0.0:7701"
@@ -41,11 +41,6 @@ _FOR_BOTH = (
 TLS_IS_MISSING = "it does not use TLS, which this node requires: give that node --tls-cert"
 TLS_IS_WANTED = "it requires TLS: give this node --tls-cert"
 """The same, seen from the other side."""
-TLS_IS_REFUSED = (
-    "it requires TLS, but rejects this node's connection: give this node a certificate signed by its"
-    " --tls-ca; if it has no --tls-ca, something between them breaks TLS"
-)
-"""The same from release 0.2.0, seen from a node that does use TLS."""
 CERTIFICATE_IS_MISSING = "it has no certificate that this node's --tls-ca has signed: give it one"
 CERTIFICATE_IS_WANTED = "it accepts only certificates that its --tls-ca has signed: give this node one"
 _OTHER_SIDE = {

@@ -52,7 +52,13 @@ from kvgossip.runtime.links.peer import (
     DialBudget,
     Peer,
 )
-from kvgossip.runtime.links.refusal import MAY_BE_ON_LOOPBACK, leads_here, place_of, same_address
+from kvgossip.runtime.links.refusal import (
+    MAY_BE_ON_LOOPBACK,
+    RELEASE_IS_OUTDATED,
+    leads_here,
+    place_of,
+    same_address,
+)
 from kvgossip.runtime.links.secret_vote import SecretVote
 from kvgossip.runtime.links.send_queue import ByteBudget, SendQueue
 from kvgossip.runtime.links.tls_sign import TlsSign, how_to_encrypt
@@ -631,6 +637,8 @@ class Transport:
         event = Event(name, {"peer": peer, "reason": reason})
         if not self._secret_vote.holds_back(event, self._loop.time()):
             self._handlers.handle_event(event)
+        if RELEASE_IS_OUTDATED in reason:  # alerts for a forgotten node match either name
+            self._handlers.handle_event(Event("release-refused", event.fields))
 
 
 def _explain(error: HandshakeError) -> str:

@@ -123,7 +123,7 @@ def test_a_backup_holds_no_secret(run: Run, served: Served, tmp_path: Path) -> N
     secret = served.node.secret
     for derived in (
         secret.context_key,
-        secret.handshake_key,
+        secret.plain_key,
         secret.check,
         secret.digest_seed.to_bytes(8, "big"),
     ):

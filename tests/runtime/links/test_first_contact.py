@@ -12,6 +12,7 @@ from kvgossip.runtime.links import openings, transport, websocket
 from kvgossip.runtime.links import peer as peer_module
 from kvgossip.runtime.links.handshake import Handshake, Introduction
 from kvgossip.runtime.links.peer import OVERLAP_PAUSE_S, TRIES_AT_ONCE_MAX
+from kvgossip.runtime.links.tls_sign import TlsSign
 from kvgossip.runtime.links.websocket import HELLO_HEADER, PEER_PATH, DialledSocket, PeerSocket
 from kvgossip.runtime.loop import run
 from kvgossip.runtime.measuring import lateness
@@ -62,7 +63,7 @@ def test_the_hello_travels_in_the_upgrade_unless_the_acceptor_ignores_it(
 
 
 def test_a_recorded_upgrade_and_proof_open_no_second_link() -> None:
-    mine = Introduction("test", Address("127.0.0.1:9"), bytes(16), bytes(32))
+    mine = Introduction("test", Address("127.0.0.1:9"), bytes(16), TlsSign.PLAIN.value.ljust(32))
     handshake = Handshake(
         mine, ClusterSecret.derive("test", b"a secret for this test").plain_key, is_dialler=True
     )

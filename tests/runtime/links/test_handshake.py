@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
@@ -18,10 +19,12 @@ from kvgossip.runtime.links.handshake import (
     SelfReachedError,
     encode_refusal,
 )
+from kvgossip.runtime.links.refusal import RELEASE_IS_OUTDATED, TLS_IS_MISSING, TLS_IS_WANTED
+from kvgossip.runtime.links.tls_sign import TlsSign
 
 KEY = b"k" * 32
-GOLDEN_PROOFS = ["e3cbb69ecfaca079905409702098c120", "27be66f990b797b99940552c356a4891"]
-"""Those between ``hello(1)`` and ``hello(2)`` with this key."""
+GOLDEN_PROOFS = ["f390a284da643de7fade0339ee698cc4", "442bd829c94792606832e8e69edd2928"]
+"""What release 0.3.0 computes between ``hello(1)`` and ``hello(2)`` with this key."""
 SECRET = b"a secret that was typed"
 MARKED = b"\xef\xbb\xbf" + SECRET
 """The same, as an editor on Windows saves it."""
@@ -32,7 +35,7 @@ def hello(number: int, *, cluster: str = "c", address: str | None = None, nonce:
         cluster=cluster,
         address=Address(address or f"10.0.0.{number}:7701"),
         instance=bytes([number]) * 16,
-        nonce=bytes([number, nonce]) * 16,
+        nonce=TlsSign.PLAIN.value + bytes([number, nonce]) * 12,
     )
 
 
@@ -101,7 +104,7 @@ def test_a_wrong_secret_is_refused_by_whoever_holds_the_right_one(wrong_side: in
 
 def of_secret(number: int, secret: bytes, *, is_dialler: bool) -> Handshake:
     keys = ClusterSecret.derive("c", secret)
-    return Handshake(hello(number), keys.plain_key, is_dialler=is_dialler, outdated_key=keys.handshake_key)
+    return Handshake(hello(number), keys.plain_key, is_dialler=is_dialler)
 
 
 @pytest.mark.parametrize("secrets", [(SECRET, MARKED), (MARKED, SECRET), (MARKED, MARKED)])
@@ -113,33 +116,29 @@ def test_a_byte_order_mark_in_a_secret_file_does_not_keep_nodes_apart(secrets: t
     assert acceptor.is_done
 
 
-class First(Handshake):
-    """A side as release 0.1.0 has it: it proves another key, and its nonce has no sign."""
-
-    def __init__(self, number: int, secret: bytes, *, is_dialler: bool) -> None:
-        key = ClusterSecret.derive("c", secret).handshake_key
-        super().__init__(hello(number), key, is_dialler=is_dialler)
-        self._mine = hello(number)
-        self._mine_raw = self._mine.encode()
-
-
-@pytest.mark.parametrize("is_dialler", [True, False])
-def test_a_node_of_0_1_0_gets_a_refusal_that_names_the_remedy(is_dialler: bool) -> None:
-    first, present = First(1, SECRET, is_dialler=is_dialler), of_secret(2, SECRET, is_dialler=not is_dialler)
-    with pytest.raises(HandshakeError, match=r"upgrade the older of the two nodes to 0\.2\.0") as caught:
-        converse(*((first, present) if is_dialler else (present, first)))
-    assert caught.value.peer == first.address
-    with pytest.raises(HandshakeError, match=r"to 0\.2\.0 first$"):
-        first.receive(encode_refusal(caught.value))
-    assert not first.is_done
+@pytest.mark.parametrize("is_old_dialler", [True, False])
+def test_a_release_before_0_3_0_gets_a_refusal_that_names_the_remedy(is_old_dialler: bool) -> None:
+    """Its nonce has no sign. Release 0.1.0 also proves another key, which must not read as a wrong secret."""
+    old = Handshake(replace(hello(1), nonce=bytes(32)), b"x" * 32, is_dialler=is_old_dialler)
+    present = Handshake(hello(2), KEY, is_dialler=not is_old_dialler)
+    with pytest.raises(HandshakeError, match=r"upgrade through 0\.3\.0, or stop all nodes") as caught:
+        converse(*((old, present) if is_old_dialler else (present, old)))
+    assert caught.value.peer == old.address
+    with pytest.raises(HandshakeError, match=r"upgrade them together$"):
+        old.receive(encode_refusal(caught.value))
+    assert not old.is_done
     assert not present.is_done
 
 
-@pytest.mark.parametrize("is_dialler", [True, False])
-def test_a_stranger_hears_of_its_secret_and_not_of_its_release(is_dialler: bool) -> None:
-    first, present = First(1, OLD, is_dialler=is_dialler), of_secret(2, SECRET, is_dialler=not is_dialler)
-    with pytest.raises(HandshakeError, match="different secrets"):
-        converse(*((first, present) if is_dialler else (present, first)))
+@pytest.mark.parametrize(
+    ("sign", "read"), [(TlsSign.PLAIN, TLS_IS_WANTED), (TlsSign.ANY, RELEASE_IS_OUTDATED)]
+)
+def test_a_peer_that_misses_tls_at_a_node_which_has_it_runs_0_2_0(sign: TlsSign, read: str) -> None:
+    """With ``--tls-ca``, that release refuses a node without a certificate before it shows its nonce."""
+    dialler = Handshake(replace(hello(1), nonce=sign.value.ljust(32)), KEY, is_dialler=True)
+    with pytest.raises(HandshakeError) as caught:
+        dialler.receive(b"\x05" + TLS_IS_MISSING.encode())
+    assert caught.value.reason == read
 
 
 def test_a_replayed_conversation_proves_nothing() -> None:
@@ -227,7 +226,6 @@ def holder(number: int, secrets: Sequence[bytes], *, is_dialler: bool, seen: byt
         keys.plain_key,
         is_dialler=is_dialler,
         accepted=[other.plain_key for other in keys.others],
-        outdated_key=keys.handshake_key,
         certificate_hash=seen,
     )
 
@@ -346,7 +344,7 @@ def test_a_relay_that_makes_nodes_look_like_release_0_3_0_gets_no_link(kinds: by
     assert changed == [True] * len(kinds)
 
 
-def test_without_tls_the_proofs_are_those_of_0_2_0() -> None:
+def test_without_tls_the_proofs_are_those_of_0_3_0() -> None:
     """Golden bytes: a change would keep nodes of the releases apart."""
     frames = converse(*pair(hello(1), hello(2)))
     assert [frames[1][1:17].hex(), frames[2][1:].hex()] == GOLDEN_PROOFS
