@@ -3,6 +3,8 @@
 Entries travel as opaque canonical bytes. An entry above ``inline_bytes_max`` is not carried but *offered*,
 and fetched in chunks by whoever needs it. Lists of fixed-width things (fingerprints, rows of hashes) travel
 packed in one bytes field, so that no frame decodes into many small objects.
+
+The attributes of a class travel in their order here (``wire/codec.py``), so a new one goes last.
 """
 
 from dataclasses import dataclass

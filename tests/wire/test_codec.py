@@ -51,7 +51,7 @@ def plain(message: m.Message) -> list[Any]:
 
 def test_every_message_has_a_number_and_is_in_this_suite() -> None:
     assert set(MESSAGES) == leaves(m.Message)
-    assert {cls for _, cls, _, _ in codec._TABLE} == set(MESSAGES)
+    assert {cls for _, cls, _ in codec._TABLE} == set(MESSAGES)
     numbers = [number for number, *_ in codec._TABLE]
     assert len(set(numbers)) == len(numbers)
 
@@ -135,16 +135,16 @@ def test_an_appended_field_that_is_empty_is_not_sent() -> None:
 
 
 def test_a_record_may_end_before_a_field_that_was_appended() -> None:
-    read = codec._record(lambda *fields: fields, (codec._u32, codec._appended(codec._u32, 0)))
+    field = codec._array(lambda *fields: fields, (codec._u32, codec._appended(codec._u32, 0)))
     for fields, expected in (((1,), (1, 0)), ((1, 2), (1, 2)), ((1, 2, "new"), (1, 2))):
         unpacker = msgpack.Unpacker()
         unpacker.feed(msgpack.packb(fields))
-        assert read(unpacker) == expected
+        assert field.read(unpacker) == expected
 
 
 def test_appended_fields_come_last() -> None:
-    for number, _, _, fields in codec._TABLE:
-        assert all(isinstance(read, codec._Appended) for read in fields[codec._LEAST_COUNTS[number] :])
+    for number, _, fields in codec._TABLE:
+        assert all(field.default is not codec._REQUIRED for field in fields[codec._LEAST_COUNTS[number] :])
 
 
 @pytest.mark.parametrize("version", [0, WIRE_VERSION + 1, 0x93, 255])

@@ -185,7 +185,7 @@ GOLDEN: dict[str, str] = {
 
 
 def test_every_message_type_has_golden_bytes() -> None:
-    assert {type(message) for message in MESSAGES.values()} == {cls for _, cls, _, _ in codec._TABLE}
+    assert {type(message) for message in MESSAGES.values()} == {cls for _, cls, _ in codec._TABLE}
     assert set(GOLDEN) == set(MESSAGES)
 
 
