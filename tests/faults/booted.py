@@ -8,6 +8,7 @@ processes and mounts along.
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -21,9 +22,12 @@ from tests.faults.conftest import cannot_run, need
 BOOT_S = 120.0
 COMMAND_S = 180.0
 ENVIRONMENT = ("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root")
+PROGRAM_PATHS = (str(ROOT), sys.prefix, sys.base_prefix)
+"""The checkout and its Python. A machine has them at the same paths, wherever they are."""
 BOOT = """
 set -e
 root=$1/root top=$1/top name=$2 checkout=$3
+shift 2
 mount --make-rprivate /
 mkdir "$root" "$top"
 mount -t tmpfs -o size=2g top "$top"
@@ -38,6 +42,12 @@ mount -t sysfs -o ro sysfs sys
 mount -t cgroup2 groups sys/fs/cgroup
 mount -t tmpfs -o mode=755 run run
 mount -t tmpfs tmp tmp
+for path; do  # the new /tmp hides what is below it, and the overlay of / lacks other file systems
+    [ -z "$(ls -A ".$path" 2>/dev/null)" ] || continue
+    layer=$(mktemp -d -p "$top")
+    mkdir -p "$layer/upper" "$layer/work" ".$path"
+    mount -t overlay -o "lowerdir=$path,upperdir=$layer/upper,workdir=$layer/work" program ".$path"
+done
 mount -t tmpfs -o mode=755 dev dev
 for device in null zero full random urandom tty; do
     touch "dev/$device"
@@ -121,7 +131,7 @@ def booted(name: str) -> Iterator[Machine]:
     enter = ["sh", "-c", f'echo $$ > {group}/cgroup.procs && exec "$@"', "sh"]
     with (folder / "console").open("wb") as console:
         outer = subprocess.Popen(
-            [*enter, "unshare", *spaces, "bash", "-c", BOOT, "bash", str(folder), name, str(ROOT)],
+            [*enter, "unshare", *spaces, "bash", "-c", BOOT, "bash", str(folder), name, *PROGRAM_PATHS],
             stdin=subprocess.DEVNULL,
             stdout=console,
             stderr=subprocess.STDOUT,
