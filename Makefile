@@ -5,9 +5,10 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-long test-faults test-faults-long test-clients test-docker test-kubernetes test-image test-package gate format lint types seeds mutants fuzz-http fuzz-frames fuzz-paths clean
+.PHONY: help setup demo test test-core test-long test-faults test-faults-long test-clients test-docker test-kubernetes test-image test-package gate format lint types seeds mutants fuzz-http fuzz-frames fuzz-paths clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
@@ -32,31 +33,34 @@ demo: $(VENV)/.installed ## run five real nodes through a network partition, and
 
 # Three workers keep two cores busy, since many tests wait for a node.
 test: setup ## the tests to run after each change, about four minutes on two cores
-	$(BIN)/python -m pytest -n 3 --dist worksteal
+	$(PYTEST) -n 3 --dist worksteal
+
+test-core: setup ## the tests of model, wire, protocol and node, about a minute on two cores
+	$(PYTEST) -n 2 --dist worksteal tests/model tests/wire tests/protocol tests/node
 
 test-long: setup ## whole clusters, older releases, many seeds, about ten minutes
-	$(BIN)/python -m pytest -n 3 --dist worksteal -m long
+	$(PYTEST) -n 3 --dist worksteal -m long
 
 test-faults: setup ## faults on real processes (root; strace, iptables, iproute2, faketime), about a quarter of an hour
-	$(BIN)/python -m pytest -n 3 --dist loadgroup -m faults -rs --durations=10 tests/faults
+	$(PYTEST) -n 3 --dist loadgroup -m faults -rs tests/faults
 
 test-clients: setup ## with curl, requests, Node.js, nginx and a browser
-	$(BIN)/python -m pytest -n 2 --dist loadfile -m clients -rs tests/clients
+	$(PYTEST) -n 2 --dist loadfile -m clients -rs tests/clients
 
 test-docker: setup ## the cluster in containers (root; docker, docker-compose, debootstrap), about 5 minutes
-	PIP="$(CURDIR)/$(BIN)/python -m pip" $(BIN)/python -m pytest -m docker -rs --durations=10 tests/docker
+	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m docker -rs tests/docker
 
 test-kubernetes: setup ## the procedures of docs/CONTAINERS.md on a real Kubernetes (that page lists what it needs), about 5 minutes
-	PIP="$(CURDIR)/$(BIN)/python -m pip" $(BIN)/python -m pytest -m kubernetes -x -rs --durations=10 tests/kubernetes
+	PIP="$(CURDIR)/$(BIN)/python -m pip" $(PYTEST) -m kubernetes -x -rs tests/kubernetes
 
 test-image: setup ## the quick part of the suite in the image, on its Python 3.13 (needs what test-docker needs), about 3 minutes
 	PIP="$(CURDIR)/$(BIN)/python -m pip" docker/test.sh
 
 test-package: setup ## the package, built and installed from each of its forms; about a minute and a half
-	$(BIN)/python -m pytest -m package tests/packaging
+	$(PYTEST) -m package tests/packaging
 
 test-faults-long: setup ## SIGKILL at each of 200 write system calls, 200 flipped bits; about 25 minutes
-	$(BIN)/python -m pytest -m faults_long --timeout 0 -rs tests/faults
+	$(PYTEST) -m faults_long --timeout 0 -rs tests/faults
 
 gate: setup format lint types ## check formatting, lint and types
 
@@ -69,8 +73,8 @@ lint:
 types:
 	$(BIN)/mypy
 
-seeds: setup ## a hundred seeds of the simulator that the suite does not run
-	$(BIN)/kvgossip sim check --first 1000 --seeds 100 -j 2
+seeds: setup ## 200 seeds of the simulator that the suite does not run; run them before you land a change to the core
+	$(BIN)/kvgossip sim check --first 1000 --seeds 200 -j 2
 
 mutants: setup ## verify that the simulator's checkers catch injected bugs; writes docs/simulation/mutants.md
 	$(BIN)/kvgossip sim mutants

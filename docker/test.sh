@@ -4,7 +4,7 @@
 #   docker/test.sh                    run the tests listed below
 #   docker/test.sh tests/sim -k disk  pass other arguments to pytest
 #
-# PIP sets the pip command that downloads the test tools (default: python3 -m pip).
+# PIP sets the pip command that downloads the test tools (default: python3 -m pip). PYTEST_FLAGS adds flags for pytest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -24,4 +24,4 @@ docker run --rm --init --no-healthcheck --network none --user root --workdir /sr
     --volume "$PWD:/src:ro" --volume "$tools:/tools:ro" \
     --env PYTHONPATH=/tools --env PYTHONDONTWRITEBYTECODE= --env PYTHONPYCACHEPREFIX=/tmp/bytecode \
     --env HYPOTHESIS_STORAGE_DIRECTORY=/tmp/hypothesis \
-    "$image" -m pytest -p no:cacheprovider -n 2 --dist worksteal "$@"
+    "$image" -m pytest -p no:cacheprovider -n 2 --dist worksteal ${PYTEST_FLAGS:-} "$@"

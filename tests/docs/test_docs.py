@@ -15,7 +15,7 @@ from tests.docs.markdown import ROOT, anchors, links, read, rows, section
 
 FAULTS_PAGE = read("tests/FAULTS.md")
 PAGES = [
-    *("README.md", "CHANGELOG.md", "tests/FAULTS.md", "bench/results/README.md"),
+    *("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "tests/FAULTS.md", "bench/results/README.md"),
     *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")),
 ]
 DECISIONS = sorted((ROOT / "docs/adr").glob("[0-9]*.md"))
