@@ -27,17 +27,14 @@ from kvgossip.model.value import Value
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.fault import Fault, Injected
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.network import Link, SimNetwork
+from kvgossip.sim.world.network import Link, links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.register import Register
 from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
 from kvgossip.sim.world.trace import Trace
-from kvgossip.store.base import Batch
-from kvgossip.store.memory import MemoryStore
 
 LINK_US = 100 * MS
 FORM_US_MAX = 60 * SECOND
@@ -159,14 +156,13 @@ class _Round:
         self._injected: Injected = Injected()
         self._rng = Random(f"{game.seed} glomers")
         self._secret = ClusterSecret.derive("glomers", b"a secret of the simulator")
-        self._cluster = Cluster(self._scheduler, Trace(), self._injected)
-        self._network = SimNetwork(
-            self._scheduler, Random(f"{game.seed} network"), self._cluster.deliver, self._injected
-        )
+        self._cluster = Cluster(self._scheduler, Trace(), self._injected, Random(f"{game.seed} network"))
+        self._network = self._cluster.network
         self._network.quality.delay_us = (LINK_US, LINK_US + 1)
         self._observer = _Observer(self._cluster)
-        nodes = [self._make_node(number) for number in range(game.node_count)]
-        self._cluster.build(self._network, nodes, [self._observer])
+        self._cluster.checkers.append(self._observer)
+        for number in range(game.node_count):
+            self._cluster.add(self._make_node(number))
         self._read_count = 0
         self._partition_count = 0
 
@@ -185,13 +181,7 @@ class _Round:
 
     def _make_node(self, number: int) -> SimNode:
         name, seed = f"n{number}", self._game.seed
-        self._cluster.ledger.add_node(name)
-
-        def note(batch: Batch) -> None:
-            self._cluster.note_durable(name, batch)
-
-        store = MemoryStore(self._secret.digest_seed)
-        disk = SimDisk(store, self._scheduler, Random(f"{seed} disk {number}"), self._injected, note)
+        disk = self._cluster.make_disk(name, self._secret.digest_seed, Random(f"{seed} disk {number}"))
         tuning, rng = SETTINGS[self._game.setting], Random(f"{seed} node {number}")
         others = tuple(_address(other) for other in range(self._game.node_count) if other != number)
         return SimNode(name, _address(number), others, tuning, self._secret, SimClock(), disk, rng)
@@ -254,33 +244,33 @@ class _Round:
         if self._scheduler.now_us >= end_us:
             return
         links = self._rng.choice((self._halves, self._one, self._ring))()
-        self._network.cut(links, Fault.PARTITION)
+        mend = self._network.cut(links)
         self._partition_count += 1
         healed_us = min(self._scheduler.now_us + NEMESIS_US, end_us)
-        self._scheduler.at(healed_us, partial(self._network.mend, links, Fault.PARTITION))
+        self._scheduler.at(healed_us, mend)
         self._scheduler.at(healed_us + NEMESIS_US, partial(self._partition, end_us))
 
     def _halves(self) -> list[Link]:
         order = self._in_any_order()
         half = len(order) // 2
-        return [link for a in order[:half] for b in order[half:] for link in ((a, b), (b, a))]
+        return links_between(order[:half], order[half:])
 
     def _one(self) -> list[Link]:
         one, *others = self._in_any_order()
-        return [link for other in others for link in ((one, other), (other, one))]
+        return links_between([one], others)
 
     def _ring(self) -> list[Link]:
         order = self._in_any_order()
         count = len(order)
         reach = (count + 2) // 4
         return [
-            (order[i], order[(i + step) % count])
+            (order[i].address, order[(i + step) % count].address)
             for i in range(count)
             for step in range(reach + 1, count - reach)
         ]
 
-    def _in_any_order(self) -> list[Address]:
-        return self._rng.sample([node.address for node in self._cluster.nodes], len(self._cluster.nodes))
+    def _in_any_order(self) -> list[SimNode]:
+        return self._rng.sample(self._cluster.nodes, len(self._cluster.nodes))
 
     # -- the score
 

@@ -66,18 +66,15 @@ from kvgossip.sim.faults.storms import RUN_US, WORK_US, draw_storms
 from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import Fault, Injected
 from kvgossip.sim.world.history import Operation, Outcome
-from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.reads import do_reads_agree
 from kvgossip.sim.world.register import Register
 from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
 from kvgossip.sim.world.zones import draw_layout
-from kvgossip.store.memory import MemoryStore
 
 CHECKERS: tuple[type[Checker], ...] = (
     Convergence,
@@ -209,16 +206,14 @@ class Simulation:
         self._injected: Injected = Injected()
         rng = self._rng("shape")
         self._secret = ClusterSecret.derive("simulated", b"a secret of the simulator")
-        self.cluster = Cluster(self._scheduler, self._trace, self._injected)
+        self.cluster = Cluster(self._scheduler, self._trace, self._injected, self._rng("network"))
         count = rng.choice(NODE_COUNTS)
         self._seeds = [_address(i) for i in range(SEEDS)]
         self._tuning = _draw_tuning(rng)
         self._wall_tick_ms = rng.choice((1, 16, 1_000))
-        network = SimNetwork(self._scheduler, self._rng("network"), self.cluster.deliver, self._injected)
         self._layout = draw_layout(self._rng("regions"), case.nodes or count, case.zones)
-        network.line = None if self._layout is None else self._layout.line
-        checkers = [checker(self.cluster.history, self.cluster.ledger) for checker in CHECKERS]
-        self.cluster.build(network, (), checkers)
+        self.cluster.network.line = None if self._layout is None else self._layout.line
+        self.cluster.checkers += [checker(self.cluster.history, self.cluster.ledger) for checker in CHECKERS]
         for _ in range(case.nodes or count):
             self.cluster.add(self._make_node(None))
         self._storms = draw_storms(self._rng("storms"))
@@ -281,14 +276,7 @@ class Simulation:
         """Make the next node, and register it with the ledger. ``view``: what its disk holds."""
         i = len(self.cluster.nodes)
         name, rng = f"n{i}", self._rng(f"shape of node {i}")
-        self.cluster.ledger.add_node(name, view)
-        disk = SimDisk(
-            MemoryStore(self._secret.digest_seed),
-            self._scheduler,
-            self._rng(f"disk {i}"),
-            self._injected,
-            partial(self.cluster.note_durable, name),
-        )
+        disk = self.cluster.make_disk(name, self._secret.digest_seed, self._rng(f"disk {i}"), view)
         clock = SimClock(rng.randrange(-200, 201), rng.randrange(-20, 21), self._wall_tick_ms)
         address = _address(i)
         seeds = tuple(other for other in self._seeds if other != address)

@@ -70,7 +70,7 @@ class Adaptation:
     @property
     def congestion_control(self) -> str | None:
         """The algorithm in use; None where the platform does not report it."""
-        return tcp.read_congestion_control(self._sock.tcp_socket)
+        return tcp.read_congestion_control(self._sock.get_extra_info("socket"))
 
     def encode(self, frame: bytes, now_s: float) -> bytes:
         """The bytes to send for ``frame``."""
@@ -87,7 +87,7 @@ class Adaptation:
     def _sample(self) -> None:
         now_s = self._loop.time()
         self._next_sample_s = now_s + SAMPLE_INTERVAL_S
-        sample = tcp.read_path(self._sock.tcp_socket)
+        sample = tcp.read_path(self._sock.get_extra_info("socket"))
         if sample is None:
             return
         was_slow, self._is_slow = self._is_slow, self._detector.observe(sample, now_s)
@@ -112,5 +112,5 @@ class Adaptation:
         if self._system_algorithm is None or self._system_algorithm.startswith(BBR):
             return
         wanted = BBR if self._is_slow else self._system_algorithm
-        refusal = tcp.set_congestion_control(self._sock.tcp_socket, wanted)
+        refusal = tcp.set_congestion_control(self._sock.get_extra_info("socket"), wanted)
         self.bbr_refused = refusal if self._is_slow else ""

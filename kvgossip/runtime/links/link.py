@@ -112,7 +112,7 @@ class Link:
         self._silent_since_s: float | None = None
         self._has_only_replied = False
         """True if all that was written since the peer was last heard are replies."""
-        self._progress = tcp.read_progress(sock.tcp_socket)
+        self._progress = tcp.read_progress(sock.get_extra_info("socket"))
         self._is_acknowledged: bool | None = None
         """Whether the peer's kernel has all that was written; None before anybody looked."""
         self._is_closing = False
@@ -134,7 +134,7 @@ class Link:
     @property
     def round_trip_s(self) -> float | None:
         """The round trip as the kernel measured it; None where it does not report one."""
-        return tcp.read_round_trip_s(self._sock.tcp_socket)
+        return tcp.read_round_trip_s(self._sock.get_extra_info("socket"))
 
     @property
     def ends(self) -> tuple[str, str] | None:
@@ -210,7 +210,7 @@ class Link:
         self._sock.abort()
 
     def _has_progressed(self) -> bool:
-        progress = tcp.read_progress(self._sock.tcp_socket)
+        progress = tcp.read_progress(self._sock.get_extra_info("socket"))
         if progress is None:
             self._is_acknowledged = False
             return False
@@ -289,7 +289,7 @@ class Link:
         """True if only bulk data waits, and the kernel has enough to keep the link busy."""
         if not self._queue.has_only_bulk or self._is_ping_due or self._is_pong_due:
             return False
-        return tcp.read_unsent_s(self._sock.tcp_socket) > UNSENT_S
+        return tcp.read_unsent_s(self._sock.get_extra_info("socket")) > UNSENT_S
 
     async def _write_next(self) -> bool:
         """Send what is most urgent. False if there is nothing."""

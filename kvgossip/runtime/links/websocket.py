@@ -139,12 +139,7 @@ class PeerSocket(Protocol):
         ...
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """What asyncio knows of the transport, such as ``sockname`` and ``peername``."""
-        ...
-
-    @property
-    def tcp_socket(self) -> tcp.Socket | None:
-        """None once the connection is gone."""
+        """What asyncio knows of the transport, such as ``socket``; ``default`` once it is gone."""
         ...
 
     @property
@@ -175,11 +170,6 @@ class DialledSocket(ClientWebSocketResponse):
         return default
 
     @property
-    def tcp_socket(self) -> tcp.Socket | None:
-        sock: tcp.Socket | None = self.get_extra_info("socket")
-        return sock
-
-    @property
     def certificate_hash(self) -> bytes:
         return hash_seen_by_dialler(self.get_extra_info)
 
@@ -203,11 +193,6 @@ class AcceptedSocket(web.WebSocketResponse):
         with _unless_closed():
             return super().get_extra_info(name, default)
         return default
-
-    @property
-    def tcp_socket(self) -> tcp.Socket | None:
-        sock: tcp.Socket | None = self.get_extra_info("socket")
-        return sock
 
     @property
     def certificate_hash(self) -> bytes:
@@ -348,7 +333,7 @@ class PeerDialler:
                 raise CutUnderTlsError(_CUT_UNDER_TLS) from None
             raise ConnectionResetError(str(error)) from None
         assert isinstance(sock, DialledSocket)
-        tcp.tune(sock.tcp_socket)
+        tcp.tune(sock.get_extra_info("socket"))
         transport = sock.transport
         if context is not None and transport is not None:
             limit_backlog(transport)
@@ -451,7 +436,7 @@ class PeerListener:
             return web.Response(status=404, text=_FOR_CLIENTS)
         sock.headers[COMPRESSION_HEADER] = self._compression.value
         await sock.prepare(request)
-        tcp.tune(sock.tcp_socket)
+        tcp.tune(sock.get_extra_info("socket"))
         await self._accept(sock, request.remote or "unknown", lambda: self._forget(request.protocol))
         return sock
 

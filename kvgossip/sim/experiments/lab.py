@@ -5,7 +5,6 @@ simplified, so a cluster has a few dozen nodes at most.
 """
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from random import Random
 
 from kvgossip.config import Tuning
@@ -14,13 +13,11 @@ from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.value import Value
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.disk import SimDisk
-from kvgossip.sim.world.fault import Fault, Injected
-from kvgossip.sim.world.network import Line, Link, SimNetwork
+from kvgossip.sim.world.fault import Injected
+from kvgossip.sim.world.network import Line, links_between
 from kvgossip.sim.world.node import SimNode
-from kvgossip.sim.world.scheduler import MS, Scheduler
+from kvgossip.sim.world.scheduler import MS, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
-from kvgossip.store.memory import MemoryStore
 
 SEED_COUNT = 2
 """How many nodes, counted from the first, are the seed addresses of all."""
@@ -48,12 +45,9 @@ class Lab:
         self.scheduler = Scheduler()
         self.injected: Injected = Injected()
         self._secret = ClusterSecret.derive("lab", b"a secret of the lab")
-        self.cluster = Cluster(self.scheduler, Trace(None), self.injected)
-        self.network = SimNetwork(
-            self.scheduler, self._make_rng("network"), self.cluster.deliver, self.injected
-        )
+        self.cluster = Cluster(self.scheduler, Trace(None), self.injected, self._make_rng("network"))
+        self.network = self.cluster.network
         self.network.line = line
-        self.cluster.build(self.network, (), ())
         for number in range(node_count):
             seeds = [_address(other) for other in range(SEED_COUNT) if other != number]
             self.add_node(number, seeds, zones[number] if zones else "")
@@ -100,24 +94,14 @@ class Lab:
         statuses = [node.replica.status() for node in self.nodes if node.replica is not None]
         return sum(status.counters.get(counter, 0) for status in statuses)
 
-    def cut(self, some: list[SimNode], others: list[SimNode]) -> Callable[[], None]:
+    def cut(self, some: list[SimNode], others: list[SimNode]) -> Action:
         """Cut all links between two groups of nodes. Returns the action that mends them."""
-        pairs = [(a.address, b.address) for a in some for b in others]
-        links: list[Link] = [*pairs, *((b, a) for a, b in pairs)]
-        self.network.cut(links, Fault.PARTITION)
-        return partial(self.network.mend, links, Fault.PARTITION)
+        return self.network.cut(links_between(some, others))
 
     def add_node(self, number: int, seeds: Sequence[Address], zone: str = "") -> SimNode:
         """Add a node with an empty disk, without starting it."""
         name = f"n{number}"
-        self.cluster.ledger.add_node(name, None)
-        disk = SimDisk(
-            MemoryStore(self._secret.digest_seed),
-            self.scheduler,
-            self._make_rng(f"disk {number}"),
-            self.injected,
-            partial(self.cluster.note_durable, name),
-        )
+        disk = self.cluster.make_disk(name, self._secret.digest_seed, self._make_rng(f"disk {number}"))
         rng = self._make_rng(f"node {number}")
         node = SimNode(
             name, _address(number), tuple(seeds), self._tuning, self._secret, SimClock(), disk, rng, zone=zone

@@ -7,7 +7,7 @@ from random import Random
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault
-from kvgossip.sim.world.network import STRANGE_FRAMES, Link
+from kvgossip.sim.world.network import STRANGE_FRAMES, Link, links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS, Action
 from kvgossip.wire import messages as m
@@ -44,13 +44,11 @@ class NetworkFaults:
 
     def isolate(self, node: SimNode, fault: Fault) -> Action:
         """Cut a node off from all others. Returns the action that mends it."""
-        return self._cut(self._links_of(node), fault)
+        return self._cluster.network.cut(self._links_of(node), fault)
 
     def separate(self, side: Sequence[SimNode]) -> Action:
         """Cut some nodes off from all others, but not from each other. Returns the action that mends it."""
-        others = [node for node in self._cluster.nodes if node not in side]
-        links = [(a.address, b.address) for a in side for b in others]
-        return self._cut([*links, *((b, a) for a, b in links)], Fault.PARTITION)
+        return self._cluster.network.cut(self._links_of(*side))
 
     def _worsen(self, name: str, shares: tuple[float, ...], rng: Random, duration_us: int) -> Action:
         setattr(self._cluster.network.quality, name, rng.choice(shares))
@@ -68,7 +66,7 @@ class NetworkFaults:
         links = [(a.address, b.address) for a in side for b in others]
         if fault is Fault.PARTITION:
             links += [(b, a) for a, b in links]
-        return self._cut(links, fault)
+        return self._cluster.network.cut(links, fault)
 
     def _isolate(self, rng: Random, duration_us: int) -> Action:
         return self.isolate(rng.choice(self._cluster.nodes), Fault.ISOLATE)
@@ -77,12 +75,9 @@ class NetworkFaults:
         """Cut the cluster into two sides that still reach each other through one node."""
         nodes = rng.sample(self._cluster.nodes, len(self._cluster.nodes))
         count = rng.randrange(1, len(nodes) - 1)
-        links = [(a.address, b.address) for a in nodes[1 : count + 1] for b in nodes[count + 1 :]]
-        return self._cut(links + [(b, a) for a, b in links], Fault.BRIDGE)
-
-    def _cut(self, links: list[Link], fault: Fault) -> Action:
-        self._cluster.network.cut(links, fault)
-        return partial(self._cluster.network.mend, links, fault)
+        return self._cluster.network.cut(
+            links_between(nodes[1 : count + 1], nodes[count + 1 :]), Fault.BRIDGE
+        )
 
     def _flap(self, rng: Random, duration_us: int) -> Action:
         """Cut and mend a node's links in turns of 0.2 to 1 s, sometimes up to 5 s."""
@@ -91,10 +86,8 @@ class NetworkFaults:
         flap.turn()
         return flap.end
 
-    def _links_of(self, node: SimNode) -> list[Link]:
-        others = [other for other in self._cluster.nodes if other is not node]
-        links = [(node.address, other.address) for other in others]
-        return links + [(b, a) for a, b in links]
+    def _links_of(self, *side: SimNode) -> list[Link]:
+        return links_between(side, [node for node in self._cluster.nodes if node not in side])
 
     # -- frames that cannot be understood
 

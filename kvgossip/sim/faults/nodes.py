@@ -7,6 +7,7 @@ from random import Random
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk import SYNC_US
 from kvgossip.sim.world.fault import Fault
+from kvgossip.sim.world.network import links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS, SECOND, Action
 
@@ -131,13 +132,10 @@ class NodeFaults:
         """
         nodes, network = self._cluster.nodes, self._cluster.network
         node, companion = rng.sample(nodes, 2)
-        pair = {node.address, companion.address}
-        links = [
-            (a.address, b.address) for a in nodes for b in nodes if (a.address in pair) != (b.address in pair)
-        ]
-        if rng.random() < 0.5:
-            links = []
-        network.cut(links, Fault.ISOLATE)
+        others = [other for other in nodes if other is not node and other is not companion]
+        mend = network.cut(
+            [] if rng.random() < 0.5 else links_between([node, companion], others), Fault.ISOLATE
+        )
         is_ahead = rng.random() < 0.75 and self._may_be_ahead(node)
         wrong_ms = TEN_YEARS_MS if is_ahead else -TEN_YEARS_MS
         node.clock.wall_offset_ms += wrong_ms
@@ -147,7 +145,7 @@ class NodeFaults:
         def set_right() -> None:
             node.clock.wall_offset_ms -= wrong_ms
             self._cluster.look_at_clocks()
-            network.mend(links, Fault.ISOLATE)
+            mend()
 
         return set_right
 

@@ -13,7 +13,7 @@ from random import Random
 
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault
-from kvgossip.sim.world.network import Link
+from kvgossip.sim.world.network import Link, links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import SECOND
 
@@ -66,5 +66,5 @@ class Siege:
         for i, one in enumerate(nodes):
             for other in nodes[i + 1 :]:
                 if self._rng.random() < CUT_SHARE:
-                    links += [(one.address, other.address), (other.address, one.address)]
+                    links += links_between([one], [other])
         return links

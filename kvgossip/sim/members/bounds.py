@@ -15,6 +15,7 @@ from kvgossip.sim.members.cluster import MemberCluster
 from kvgossip.sim.members.experiments import CALM_MS, LATE_MS, Figures, no_false_down, settled, within
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
+from kvgossip.sim.world.network import links_between
 
 MESSAGE_BYTES_MAX = 8 << 10
 GROWTH_MAX = 1.5
@@ -95,7 +96,7 @@ def flap(seed: int, nodes: int = 10, seconds: int = 60) -> Figures:
 def flap_series(seed: int, nodes: int, seconds: int) -> tuple[Figures, Series]:
     cluster = MemberCluster(nodes, seed)
     flapping, others = cluster.nodes[0], cluster.nodes[1:]
-    links = cluster.links_between([flapping], others)
+    links = links_between([flapping], others)
     period_s = FLAP_MS // 1_000
     for turn in range(seconds // (2 * period_s)):
         at_us = (2 * turn + 1) * FLAP_MS * 1_000
@@ -124,7 +125,7 @@ def one_way_series(seed: int, nodes: int, seconds: int) -> tuple[Figures, Series
     first, second, mute, *_ = cluster.nodes
     links = [(first.address, second.address)]
     links += [(mute.address, node.address) for node in cluster.nodes if node is not mute]
-    mend = cluster.cut(links, Fault.ONE_WAY)
+    mend = cluster.network.cut(links, Fault.ONE_WAY)
     series = watch(cluster, seconds)
     assert cluster.injected[Fault.ONE_WAY]
     held_down = [seen for seen in cluster.false_downs() if mute.replica not in (seen.subject, seen.observer)]

@@ -5,7 +5,7 @@ proven to run. The same seed gives the same run, event by event.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
@@ -14,8 +14,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Load, Member, MemberRow, MemberState, Standing
 from kvgossip.sim.members.node import MemberNode
-from kvgossip.sim.world.fault import Fault, Injected
-from kvgossip.sim.world.network import Link, SimNetwork
+from kvgossip.sim.world.fault import Injected
+from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.scheduler import MS, Scheduler
 
 SEED_COUNT = 3
@@ -148,17 +148,6 @@ class MemberCluster:
         table = node.membership.table
         table.set_my_load(replace(table.me, load=load))
         self._flush(node)
-
-    def cut(self, links: Iterable[Link], fault: Fault = Fault.PARTITION) -> Callable[[], None]:
-        """Cut links. Returns the action that mends them."""
-        links = list(links)
-        self.network.cut(links, fault)
-        return partial(self.network.mend, links, fault)
-
-    def links_between(self, some: Iterable[MemberNode], others: Iterable[MemberNode]) -> list[Link]:
-        """All links between two groups of nodes, in both directions."""
-        pairs = [(a.address, b.address) for a in some for b in others]
-        return [*pairs, *((b, a) for a, b in pairs)]
 
     def inject(self, source: Address, target: Address, data: bytes) -> None:
         """Send a forged frame in the name of ``source``."""

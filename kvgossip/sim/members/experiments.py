@@ -12,6 +12,7 @@ from kvgossip.sim.members.cluster import MemberCluster
 from kvgossip.sim.members.node import MemberNode
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
+from kvgossip.sim.world.network import links_between
 
 Figures = dict[str, float]
 Experiment = Callable[..., Figures]
@@ -111,7 +112,7 @@ def partition(seed: int, nodes: int = 24, seconds: int = 60) -> Figures:
     cluster = MemberCluster(nodes, seed)
     cluster.run(CALM_MS)
     left, right = cluster.nodes[: nodes // 2], cluster.nodes[nodes // 2 :]
-    mend = cluster.cut(cluster.links_between(left, right))
+    mend = cluster.network.cut(links_between(left, right))
     cluster.run(seconds * 1_000)
     for half in (left, right):
         victim = cluster.rng.choice(half)
@@ -140,9 +141,9 @@ def hearsay(seed: int, nodes: int = 6) -> Figures:
     cluster = MemberCluster(nodes, seed)
     cluster.run(CALM_MS)
     absent, restarting = cluster.rng.sample(cluster.nodes, 2)
-    cluster.cut(cluster.links_between([absent], [restarting]))
+    cluster.network.cut(links_between([absent], [restarting]))
     others = [node for node in cluster.nodes if node is not absent]
-    mend = cluster.cut(cluster.links_between([absent], others))
+    mend = cluster.network.cut(links_between([absent], others))
     cluster.run(CALM_MS)
     cluster.crash(restarting)
     cluster.run(1_000)
@@ -216,7 +217,7 @@ def zones(seed: int, nodes: int = 24, far_ms: int = 40) -> Figures:
     settled(cluster, 2 * JOIN_MS_MAX, "restarted, alive in all zones")
     zone = [node for node in cluster.nodes if node.membership.table.me.zone == "a"]
     others = [node for node in cluster.nodes if node not in zone]
-    mend = cluster.cut(cluster.links_between(zone, others))
+    mend = cluster.network.cut(links_between(zone, others))
     cluster.run(60_000)
     mend()
     began_ms, far, total = cluster.now_ms, cluster.far_bytes, cluster.sent_bytes()

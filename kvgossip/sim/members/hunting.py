@@ -1,6 +1,5 @@
-"""Runs experiments by name: a single seed, or seeds until a mutant is caught."""
+"""Runs a seed of an experiment by its name."""
 
-import json
 from dataclasses import dataclass
 
 from kvgossip.sim.members import bounds, experiments
@@ -43,13 +42,3 @@ def run(name: str, seed: int, **sizes: int) -> Outcome:
         return Outcome(seed, EXPERIMENTS[name](seed, **sizes), None)
     except Violation as violation:
         return Outcome(seed, {}, violation)
-
-
-def hunt(name: str, seeds: int) -> None:
-    """Run seeds from 0 to the first broken promise; print a line of JSON, as ``mutation.hunt`` does."""
-    for seed in range(seeds):
-        violation = run(name, seed).violation
-        if violation is not None:
-            print(json.dumps([seed, violation.promise]))
-            return
-    print(json.dumps([seeds, None]))

@@ -11,15 +11,12 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberRow, MemberState
+from kvgossip.node.members.peers import MEMBER_MESSAGES, MEMBER_TABLE_MESSAGES
 from kvgossip.protocol.members.member_table import MemberChange
 from kvgossip.protocol.members.membership import Membership
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.sim.world.checker import Violation
 from kvgossip.wire import codec
-from kvgossip.wire import messages as m
-
-TABLE_MESSAGES = (m.MemberSyn, m.MemberAck, m.MemberAck2, m.MemberNews)
-MEMBER_MESSAGES = (m.Ping, m.Ack, m.PingReq, m.Nack, *TABLE_MESSAGES)
 
 
 class MemberNode:
@@ -78,7 +75,7 @@ class MemberNode:
     def take_frames(self) -> Iterator[tuple[Address, bytes]]:
         """Take the frames to send, with news of members attached."""
         for to, message in self._outbox.take():
-            is_alone = isinstance(message, TABLE_MESSAGES)
+            is_alone = isinstance(message, MEMBER_TABLE_MESSAGES)
             news = None if is_alone else self.membership.take_news(self._tuning.news_bytes_max)
             data = codec.encode(message, news)
             self.sent_bytes += len(data)

@@ -5,8 +5,8 @@ replica for its next deadline, and passes commits to the disk and frames to the 
 """
 
 from collections import Counter
-from collections.abc import Iterable
 from functools import partial
+from random import Random
 
 from kvgossip.errors import StoreError
 from kvgossip.model.clock import NodeClock
@@ -18,6 +18,8 @@ from kvgossip.node.replica import Replica
 from kvgossip.sim.world.checker import Checker, NodeLook, NodeState, Violation
 from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.connections import Connections
+from kvgossip.sim.world.disk import SimDisk
+from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import Injected
 from kvgossip.sim.world.frames import read_frame
 from kvgossip.sim.world.history import History
@@ -30,6 +32,7 @@ from kvgossip.sim.world.scheduler import MS, Scheduler
 from kvgossip.sim.world.tallies import is_tallied
 from kvgossip.sim.world.trace import Trace
 from kvgossip.store.base import Batch
+from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush
 
@@ -46,10 +49,11 @@ TIMERS_AT_ONCE_MAX = 100
 class Cluster:
     """Nodes, network, history and checkers of one run."""
 
-    def __init__(self, scheduler: Scheduler, trace: Trace, injected: Injected) -> None:
+    def __init__(self, scheduler: Scheduler, trace: Trace, injected: Injected, network_rng: Random) -> None:
         self.scheduler = scheduler
         self.trace = trace
         self.injected = injected
+        self.network = SimNetwork(scheduler, network_rng, self.deliver, injected)
         self.history = History(lambda: EPOCH_MS + scheduler.now_us // MS)
         self.ledger = Ledger()
         self.checkers: list[Checker] = []
@@ -62,7 +66,6 @@ class Cluster:
         """By the name of a frontier: the identity of the cluster in which it first took effect."""
         self.follows_advice = False
         """True once an operator joins the clusters that a node says to be two."""
-        self._network: SimNetwork | None = None
         self._by_address: dict[Address, SimNode] = {}
         self._connections = Connections(scheduler, self.feed, self.note)
         self.requests = Requests(
@@ -77,17 +80,11 @@ class Cluster:
         self._timers_at_once = (0, 0)
         self._broken_exchange_count = 0
 
-    @property
-    def network(self) -> SimNetwork:
-        assert self._network is not None
-        return self._network
-
-    def build(self, network: SimNetwork, nodes: Iterable[SimNode], checkers: Iterable[Checker]) -> None:
-        """Add the parts that can only be made once the cluster exists."""
-        self._network = network
-        self.checkers += checkers
-        for node in nodes:
-            self.add(node)
+    def make_disk(self, name: str, digest_seed: int, rng: Random, view: DiskView | None = None) -> SimDisk:
+        """An empty disk for a new node. ``view``: what the ledger assumes that it holds."""
+        self.ledger.add_node(name, view)
+        note_durable = partial(self.note_durable, name)
+        return SimDisk(MemoryStore(digest_seed), self.scheduler, rng, self.injected, note_durable)
 
     def add(self, node: SimNode) -> None:
         """Add a new node, without starting it."""

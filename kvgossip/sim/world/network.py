@@ -12,17 +12,17 @@ drops frames that would wait too long. When the fault ends, the frames that stil
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import msgpack
 
 from kvgossip.model.ids import Address
 from kvgossip.sim.world.fault import Fault, Injected
-from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
+from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.wire.codec import all_fields, decode_frame, encode
 
 Link = tuple[Address, Address]
@@ -39,6 +39,16 @@ STRANGE_FRAMES = (b"\x01\x92\x7b\xc0", b"\x02\x92\x01\xc0", b"\x01\x93\xcc\xc8\x
 """Message types 123 and 200 of this wire version, and a message of version 2."""
 LATE_US = 5_000 * MS
 """How late the copy of a frame can come: long after its exchange has ended or its sender has restarted."""
+
+
+class _Host(Protocol):
+    address: Address
+
+
+def links_between(some: Iterable[_Host], others: Sequence[_Host]) -> list[Link]:
+    """All links between two groups of nodes, in both directions."""
+    pairs = [(one.address, other.address) for one in some for other in others]
+    return [*pairs, *((b, a) for a, b in pairs)]
 
 
 @dataclass(slots=True)
@@ -137,9 +147,11 @@ class SimNetwork:
             while queue.frames:
                 self._transmit(queue.frames.popleft())
 
-    def cut(self, links: Iterable[Link], fault: Fault) -> None:
+    def cut(self, links: Sequence[Link], fault: Fault = Fault.PARTITION) -> Action:
+        """Returns the action that mends them."""
         for link in links:
             self._cuts.setdefault(link, []).append(fault)
+        return partial(self.mend, links, fault)
 
     def mend(self, links: Iterable[Link], fault: Fault) -> None:
         """Undo one ``cut`` of the same links."""

@@ -8,7 +8,7 @@ pointless checks that when its time comes.
 import heapq
 from collections.abc import Callable
 
-Action = Callable[[], None]
+Action = Callable[[], object]
 
 MS = 1_000
 """Simulated time is counted in microseconds."""
