@@ -8,7 +8,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-core test-long test-faults test-faults-long test-clients test-docker test-kubernetes test-image test-package gate format lint types seeds mutants fuzz-http fuzz-frames fuzz-paths clean
+.PHONY: help setup demo test test-core test-long test-faults test-faults-long test-clients test-docker test-kubernetes test-image test-package gate format lint types generate generated seeds mutants fuzz-http fuzz-frames fuzz-paths clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
@@ -62,7 +62,7 @@ test-package: setup ## the package, built and installed from each of its forms; 
 test-faults-long: setup ## SIGKILL at each of 200 write system calls, 200 flipped bits; about 25 minutes
 	$(PYTEST) -m faults_long --timeout 0 -rs tests/faults
 
-gate: setup format lint types ## check formatting, lint and types
+gate: setup format lint types generated ## check formatting, lint, types, and that generated code is current
 
 format:
 	$(BIN)/ruff format --check .
@@ -72,6 +72,12 @@ lint:
 
 types:
 	$(BIN)/mypy
+
+generated:
+	$(BIN)/python scripts/generate_sync.py --check
+
+generate: setup ## regenerate the synchronous client from the asyncio one
+	$(BIN)/python scripts/generate_sync.py
 
 seeds: setup ## 200 seeds of the simulator that the suite does not run; run them before you land a change to the core
 	$(BIN)/kvgossip sim check --first 1000 --seeds 200 -j 2

@@ -230,8 +230,9 @@ class AsyncClient:
     ) -> AsyncFollower:
         """Return a local, read-only mapping of the keys under ``prefix``, which is updated in the background.
 
-        Enter it with ``async with``. Its keys do not include the prefix. Reading it sends no request, so it
-        keeps working during an outage.
+        Enter it with ``async with``, which starts the updates.
+
+        Its keys do not include the prefix. Reading it sends no request, so it keeps working during an outage.
 
         Args:
             json: Parse every value as JSON, so that the text ``true`` becomes True.

@@ -1,3 +1,5 @@
+# Generated from async_client.py by scripts/generate_sync.py.
+# Do not edit: change the source, and run `make generate`.
 """The synchronous client. ``AsyncClient`` has the same methods for ``asyncio``."""
 
 import os

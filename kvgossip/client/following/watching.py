@@ -1,4 +1,6 @@
-"""``Client.watch``: the changes of some keys, without an end, from whichever node answers."""
+# Generated from async_watching.py by scripts/generate_sync.py.
+# Do not edit: change the source, and run `make generate`.
+"""The changes of some keys, without an end: a node that stops or breaks off is followed by the next one."""
 
 import time
 from collections.abc import Generator
@@ -22,7 +24,9 @@ def watch(asker: Asker, prefix: str, *, only_new: bool) -> Generator[Change, Non
             reconnecting.connected()
             for line in reply.stream:
                 is_new = mirror.is_present or not only_new
-                yield from [change for change in mirror.take(line) if is_new]
+                for change in mirror.take(line):
+                    if is_new:
+                        yield change
         except RequestError as error:
             if not reconnecting.has_worked:
                 raise
