@@ -1,8 +1,8 @@
 """Validation and conversion of arguments, before any request is built.
 
 In the HTTP API, a parameter that is left out widens a request: a DELETE without ``field`` removes the whole
-map, and a listing without ``prefix`` returns every key. Arguments therefore pass through this module, so that
-a missing or ill-typed one raises instead of disappearing from the query.
+map, and a listing without ``prefix`` returns every key. Arguments therefore pass through this module, or
+through ``asking/targets.py``, so that a missing or ill-typed one raises instead of vanishing from the query.
 
 The limits here are those of a node. Checking them first matters for calls that need several requests, where a
 refusal of the second request would leave the first one applied.
@@ -12,6 +12,7 @@ import re
 from datetime import timedelta
 from decimal import Decimal
 
+from kvgossip.client.asking.targets import key_text
 from kvgossip.client.durations import seconds
 from kvgossip.client.errors import InvalidArgument
 from kvgossip.client.values import encode
@@ -24,30 +25,6 @@ TTL_S_MAX = 10 * 365 * 86_400
 _UNITS_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|[smhd])")
 _BINARY = bytes | bytearray | memoryview
-
-
-def key_text(key: object) -> str:
-    """Return a key, or the name of a set or map. Raises ``TypeError`` unless it is a string."""
-    if not isinstance(key, str):
-        raise TypeError(f"a key must be a string, not {type(key).__name__}")
-    return _plain(key)
-
-
-def prefix_text(prefix: object) -> str:
-    """Return a key prefix. Numbers and UUIDs mean ``str(prefix)``; only the empty string matches every key.
-
-    Raises ``TypeError`` for None, a bool, bytes or a container.
-    """
-    if isinstance(prefix, str):
-        return _plain(prefix)
-    if prefix is None or isinstance(prefix, bool | _BINARY | list | tuple | set | frozenset | dict):
-        raise TypeError(f'a prefix must be a string, not {type(prefix).__name__}; "" matches every key')
-    return str(prefix)
-
-
-def read_prefix_text(prefix: object) -> str:
-    """Return the prefix of a read, for which None means the same as leaving the argument out."""
-    return "" if prefix is None else prefix_text(prefix)
 
 
 def field_text(field: object) -> str:
@@ -63,7 +40,7 @@ def member_text(member: object) -> str:
     Raises ``TypeError`` for other types, and ``InvalidArgument`` for bytes that are not UTF-8.
     """
     if isinstance(member, str):
-        return _plain(member)
+        return key_text(member)
     if isinstance(member, _BINARY):
         try:
             return bytes(member).decode()
@@ -155,8 +132,3 @@ def ttl_text(ttl: object) -> str | None:
             problem="bad-ttl",
         )
     return text if float(text) >= 0.001 else "0.001"  # a node rounds up to a millisecond, too
-
-
-def _plain(text: str) -> str:
-    """Return the characters of a string. For a member of a ``(str, Enum)`` class, ``str()`` is its name."""
-    return str.__str__(text)

@@ -5,12 +5,13 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from copy import copy
 from typing import Any, Self, TypeVar
 
-from kvgossip.client import calls, element_calls
+from kvgossip.client import calls, element_calls, listings
 from kvgossip.client.asking.async_asker import AsyncAsker
+from kvgossip.client.asking.request import Call
 from kvgossip.client.asking.session import Session
+from kvgossip.client.asking.targets import FLAG
 from kvgossip.client.async_collections import AsyncCounter, AsyncMap, AsyncNamed, AsyncSet
 from kvgossip.client.batch import AsyncBatch
-from kvgossip.client.calls import Call
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
 from kvgossip.client.following.async_follower import AsyncFollower
@@ -183,16 +184,16 @@ class AsyncClient:
 
     def list(self, prefix: str = "") -> AsyncIterator[str]:
         """Iterate over the keys that start with ``prefix``, in sorted order, fetching a page at a time."""
-        return self._pages("kv", prefix, values=False)
+        return self._list(listings.keys("kv", prefix))
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        async for item in self._pages("kv", prefix, values=True):
+        async for item in self._list(listings.items("kv", prefix, values=FLAG)):
             yield item["key"], Entry.of_json(item["key"], item).value
 
     async def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with ``prefix``."""
-        return await self._do(calls.count("kv", prefix))
+        return await self._do(listings.count("kv", prefix))
 
     async def delete_prefix(self, prefix: str) -> int:
         """Delete all keys that start with ``prefix``, and return how many were deleted.
@@ -277,15 +278,10 @@ class AsyncClient:
         asker = self._asker
         return call.read(await asker.go_through(self._session.ask(asker.turn, call.request, asker.timeout_s)))
 
-    async def _pages(self, kind: str, prefix: str, *, values: bool) -> AsyncIterator[Any]:
-        cursor: str | None = None
-        while True:
-            page = await self._do(calls.page(kind, prefix, cursor, values=values))
-            for item in page.items:
+    async def _list(self, listing: listings.Listing) -> AsyncIterator[Any]:
+        for page in listing:
+            for item in await self._do(page):
                 yield item
-            if page.cursor is None:
-                return
-            cursor = page.cursor
 
 
 class AsyncMv:
@@ -351,10 +347,10 @@ class AsyncMv:
 
     def list(self, prefix: str = "") -> AsyncIterator[str]:
         """Iterate over the ``mv`` keys that start with ``prefix``, in order."""
-        return self._client._pages("mv", prefix, values=False)
+        return self._client._list(listings.keys("mv", prefix))
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        async for item in self._client._pages("mv", prefix, values=True):
+        async for item in self._client._list(listings.items("mv", prefix, values=FLAG)):
             key = item["key"]
             yield key, await self.get(key) if "problem" in item else calls.siblings_of(item)

@@ -12,8 +12,8 @@ They have the methods of their synchronous counterparts. Operators cannot be awa
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
-from kvgossip.client import element_calls, procedures
-from kvgossip.client.calls import Call, Page
+from kvgossip.client import element_calls, listings, procedures
+from kvgossip.client.asking.request import Call
 from kvgossip.client.durations import Duration
 from kvgossip.client.procedures import MISSING, joined, run_async, send_all
 
@@ -64,7 +64,7 @@ class AsyncNamed(Generic[Of]):
 
     def __aiter__(self) -> AsyncIterator[str]:
         """Iterate over the names in order, a page at a time."""
-        return _all(lambda cursor: self._do(element_calls.names(self._kind, cursor)))
+        return _all(self._do, listings.keys(self._kind))
 
     async def has(self, name: str) -> bool:
         """Return whether the collection has an element."""
@@ -92,7 +92,7 @@ class AsyncSet:
 
     def __aiter__(self) -> AsyncIterator[str]:
         """Iterate over the members in order, a page at a time."""
-        return _all(lambda cursor: self._do(element_calls.page("set", self.name, cursor)))
+        return _all(self._do, listings.elements("set", self.name))
 
     def __repr__(self) -> str:
         return f"<async set {self.name!r}>"
@@ -212,12 +212,13 @@ class AsyncMap:
 
     def keys(self) -> AsyncIterator[str]:
         """Iterate over the fields in order, a page at a time."""
-        pairs = _all(lambda cursor: self._do(element_calls.page("map", self.name, cursor)))
+        pairs = _all(self._do, listings.elements("map", self.name))
         return (field async for field, _ in pairs)
 
     def items(self) -> AsyncIterator[tuple[str, Any]]:
         """Iterate over the fields with their values, a page at a time."""
-        return _all(lambda cursor: run_async(self._do, procedures.items_page(self.name, cursor)))
+        pages = listings.elements("map", self.name)
+        return _all(lambda page: run_async(self._do, procedures.typed_items(self.name, page)), pages)
 
     def values(self) -> AsyncIterator[Any]:
         """Iterate over the values, a page at a time."""
@@ -304,12 +305,7 @@ async def _read_pairs(source: Any, named: dict[str, Any]) -> list[tuple[Any, Any
     return procedures.pairs_of(await _read(source.items() if isinstance(source, AsyncMap) else source), named)
 
 
-async def _all(read: Callable[[str | None], Awaitable[Page]]) -> AsyncIterator[Any]:
-    cursor: str | None = None
-    while True:
-        page = await read(cursor)
-        for item in page.items:
+async def _all(do: Do, listing: listings.Listing) -> AsyncIterator[Any]:
+    for page in listing:
+        for item in await do(page):
             yield item
-        if page.cursor is None:
-            return
-        cursor = page.cursor

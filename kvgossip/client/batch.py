@@ -5,9 +5,9 @@ from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Self
 
-from kvgossip.client.arguments import duration_text, key_text
-from kvgossip.client.asking.request import Reply, Request, describe_problem
-from kvgossip.client.calls import Call
+from kvgossip.client.arguments import duration_text
+from kvgossip.client.asking.request import Call, Reply, Request, describe_problem, expect
+from kvgossip.client.asking.targets import key_text
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
 from kvgossip.client.errors import NotReached, Refused, refused
@@ -115,8 +115,7 @@ def batch_call(
         request = Request("POST", "/v1/batch", None, headers, parts=list(lines), may_repeat=may_repeat)
 
     def read(reply: Reply) -> list[Any]:
-        if reply.status != 200:
-            raise reply.error()
+        expect(reply, 200)
         answers = [json.loads(line) for line in reply.body.splitlines()]
         found = [_result(answer, readers[answer["line"] - 1]) for answer in answers if "line" in answer]
         if len(found) < len(readers):

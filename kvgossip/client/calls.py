@@ -1,44 +1,26 @@
 """What each method asks, and what its answer means: the same for ``Client`` and ``AsyncClient``."""
 
 import json
-from collections.abc import Callable, Mapping
-from typing import Any, Generic, NamedTuple, TypeVar
-from urllib.parse import quote
+from collections.abc import Mapping
+from typing import Any
 
-from kvgossip.client.arguments import (
-    duration_text,
-    encode_value,
-    key_text,
-    prefix_text,
-    read_prefix_text,
-    ttl_text,
-)
-from kvgossip.client.asking.request import Reply, Request
+from kvgossip.client.arguments import duration_text, encode_value, ttl_text
+from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
+from kvgossip.client.asking.targets import prefix_target, prefix_text, target_of
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Siblings, Written
 from kvgossip.client.errors import InvalidArgument, TooFewCopies
 from kvgossip.client.values import BYTES
 
-T = TypeVar("T")
-PAGE_MAX = 1_000
-"""The longest page of a listing that a node gives."""
-FLAG = object()
-"""Stands for a query parameter that is sent without a value."""
-
-
-class Call(NamedTuple, Generic[T]):
-    request: Request
-    read: Callable[[Reply], T]
-    """Raises ``RequestError`` if the node refused it."""
-
-
-class Page(NamedTuple):
-    items: list[Any]
-    cursor: str | None
-    """None behind the last page."""
-
 
 def get(key: str, max_staleness: Duration | None) -> Call[Entry | None]:
+    staleness = None if max_staleness is None else duration_text("max_staleness", max_staleness)
+    return entry_call(key, target_of("kv", key, {"max-staleness": staleness}))
+
+
+def entry_call(key: str, target: str) -> Call[Entry | None]:
+    """Read the value of a key or a field, which the result calls ``key``."""
+
     def read(reply: Reply) -> Entry | None:
         if reply.status == 404:
             return None
@@ -53,8 +35,7 @@ def get(key: str, max_staleness: Duration | None) -> Call[Entry | None]:
             None if expires is None else int(expires),
         )
 
-    staleness = None if max_staleness is None else duration_text("max_staleness", max_staleness)
-    return Call(Request("GET", target_of("kv", key, {"max-staleness": staleness})), read)
+    return Call(Request("GET", target), read)
 
 
 def put(
@@ -102,48 +83,12 @@ def get_siblings(key: str) -> Call[Siblings]:
     return Call(Request("GET", target_of("mv", key), headers={"Accept": "application/json"}), read)
 
 
-def page(
-    kind: str, prefix: str, cursor: str | None = None, *, values: bool = False, limit: int = PAGE_MAX
-) -> Call[Page]:
-    """The names of keys, or their items with the values."""
-    field = "items" if values else "keys"
-    query = query_of(
-        {
-            "prefix": read_prefix_text(prefix) or None,
-            "limit": limit,
-            "cursor": cursor,
-            "values" if values else "keys": FLAG,
-        }
-    )
-
-    def read(reply: Reply) -> Page:
-        expect(reply, 200)
-        document = reply.json()
-        return Page(document[field], document["cursor"])
-
-    return Call(Request("GET", f"/v1/{kind}?{query}"), read)
-
-
-def count(kind: str, prefix: str) -> Call[int]:
-    def read(reply: Reply) -> int:
-        expect(reply, 200)
-        return int(reply.json()["count"])
-
-    query = query_of({"prefix": read_prefix_text(prefix) or None, "count": FLAG})
-    return Call(Request("GET", f"/v1/{kind}?{query}"), read)
-
-
 def delete_prefix(kind: str, prefix: str) -> Call[int]:
     """How many keys it deletes. Raises ``ValueError`` for an empty prefix, which would be all of them."""
     prefix = prefix_text(prefix)
     if not prefix:
         raise ValueError("an empty prefix would delete every key; pass a non-empty prefix")
-
-    def read(reply: Reply) -> int:
-        expect(reply, 200)
-        return int(reply.json()["deleted"])
-
-    return Call(Request("DELETE", f"/v1/{kind}?{query_of({'prefix': prefix})}"), read)
+    return number_call(Request("DELETE", prefix_target(kind, prefix)), "deleted")
 
 
 def siblings_of(item: Mapping[str, Any]) -> Siblings:
@@ -169,11 +114,6 @@ def read_written(reply: Reply) -> Written:
     return Written(reply.status == 201, headers.get("ETag", ""), copies, reply.context or "")
 
 
-def expect(reply: Reply, *statuses: int) -> None:
-    if reply.status not in statuses:
-        raise reply.error()
-
-
 def conditions_of(
     if_absent: bool, if_match: Entry | Written | str | None, context: str | None
 ) -> dict[str, str]:
@@ -195,21 +135,3 @@ def conditions_of(
     if context:
         headers["Kv-Context"] = context
     return headers
-
-
-def target_of(kind: str, key: str, parameters: Mapping[str, object] | None = None) -> str:
-    """Raises ``TypeError`` or ``ValueError`` for what is no key."""
-    if not key_text(key):
-        raise ValueError("a key must not be empty")
-    path = f"/v1/{kind}/{quote(key, safe='/')}"
-    query = query_of(parameters or {})
-    return f"{path}?{query}" if query else path
-
-
-def query_of(parameters: Mapping[str, object]) -> str:
-    """None leaves a parameter out, so required ones must be validated first (see ``arguments``)."""
-    return "&".join(
-        name if value is FLAG else f"{name}={quote(str(value), safe='')}"
-        for name, value in parameters.items()
-        if value is not None
-    )

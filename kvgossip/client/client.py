@@ -7,11 +7,12 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from copy import copy
 from typing import Any, Self, TypeVar
 
-from kvgossip.client import calls, element_calls
+from kvgossip.client import calls, element_calls, listings
 from kvgossip.client.asking.asker import Asker
+from kvgossip.client.asking.request import Call
 from kvgossip.client.asking.session import Session
+from kvgossip.client.asking.targets import FLAG
 from kvgossip.client.batch import Batch
-from kvgossip.client.calls import Call
 from kvgossip.client.collections import Counter, Map, Named, Set
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
@@ -185,16 +186,16 @@ class Client:
 
     def list(self, prefix: str = "") -> Iterator[str]:
         """Iterate over the keys that start with ``prefix``, in sorted order, fetching a page at a time."""
-        return self._pages("kv", prefix, values=False)
+        return self._list(listings.keys("kv", prefix))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        for item in self._pages("kv", prefix, values=True):
+        for item in self._list(listings.items("kv", prefix, values=FLAG)):
             yield item["key"], Entry.of_json(item["key"], item).value
 
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with ``prefix``."""
-        return self._do(calls.count("kv", prefix))
+        return self._do(listings.count("kv", prefix))
 
     def delete_prefix(self, prefix: str) -> int:
         """Delete all keys that start with ``prefix``, and return how many were deleted.
@@ -277,14 +278,9 @@ class Client:
         asker = self._asker
         return call.read(asker.go_through(self._session.ask(asker.turn, call.request, asker.timeout_s)))
 
-    def _pages(self, kind: str, prefix: str, *, values: bool) -> Iterator[Any]:
-        cursor: str | None = None
-        while True:
-            page = self._do(calls.page(kind, prefix, cursor, values=values))
-            yield from page.items
-            if page.cursor is None:
-                return
-            cursor = page.cursor
+    def _list(self, listing: listings.Listing) -> Iterator[Any]:
+        for page in listing:
+            yield from self._do(page)
 
 
 class Mv:
@@ -350,10 +346,10 @@ class Mv:
 
     def list(self, prefix: str = "") -> Iterator[str]:
         """Iterate over the ``mv`` keys that start with ``prefix``, in order."""
-        return self._client._pages("mv", prefix, values=False)
+        return self._client._list(listings.keys("mv", prefix))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        for item in self._client._pages("mv", prefix, values=True):
+        for item in self._client._list(listings.items("mv", prefix, values=FLAG)):
             key = item["key"]
             yield key, self.get(key) if "problem" in item else calls.siblings_of(item)

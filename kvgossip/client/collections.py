@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMappin
 from collections.abc import Set as AbstractSet
 from typing import Any, Self, TypeVar
 
-from kvgossip.client import element_calls, procedures
+from kvgossip.client import element_calls, listings, procedures
 from kvgossip.client.arguments import field_text
-from kvgossip.client.calls import Call, Page
+from kvgossip.client.asking.request import Call
 from kvgossip.client.durations import Duration
 from kvgossip.client.procedures import MISSING, joined, run, send_all
 from kvgossip.client.views import MapItems, MapValues
@@ -79,7 +79,7 @@ class Set(MutableSet[str]):
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the members in order, a page at a time."""
-        return _all(lambda cursor: self._do(element_calls.page("set", self.name, cursor)))
+        return _all(self._do, listings.elements("set", self.name))
 
     def __len__(self) -> int:
         count: int = self._do(element_calls.number("set", self.name, "count"))
@@ -241,7 +241,7 @@ class Map(MutableMapping[str, Any]):
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the fields in order, a page at a time."""
-        pairs = _all(lambda cursor: self._do(element_calls.page("map", self.name, cursor)))
+        pairs = _all(self._do, listings.elements("map", self.name))
         return (field for field, _ in pairs)
 
     def __reversed__(self) -> Iterator[str]:
@@ -331,7 +331,8 @@ class Map(MutableMapping[str, Any]):
         return bool(self._do(element_calls.touch("map", self.name, ttl)))
 
     def _pairs(self) -> Iterator[tuple[str, Any]]:
-        return _all(lambda cursor: run(self._do, procedures.items_page(self.name, cursor)))
+        pages = listings.elements("map", self.name)
+        return _all(lambda page: run(self._do, procedures.typed_items(self.name, page)), pages)
 
 
 class Named(Mapping[str, Of]):
@@ -366,7 +367,7 @@ class Named(Mapping[str, Of]):
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names in order, a page at a time."""
-        return _all(lambda cursor: self._do(element_calls.names(self._kind, cursor)))
+        return _all(self._do, listings.keys(self._kind))
 
     def __len__(self) -> int:
         """Count the collections, which requires listing all their names."""
@@ -380,11 +381,6 @@ class Named(Mapping[str, Of]):
         return self[key] if key in self else default  # noqa: SIM401
 
 
-def _all(read: Callable[[str | None], Page]) -> Iterator[Any]:
-    cursor: str | None = None
-    while True:
-        page = read(cursor)
-        yield from page.items
-        if page.cursor is None:
-            return
-        cursor = page.cursor
+def _all(do: Do, listing: listings.Listing) -> Iterator[Any]:
+    for page in listing:
+        yield from do(page)

@@ -17,27 +17,16 @@ from kvgossip.client.arguments import (
     encode_value,
     field_text,
     idempotency_key_text,
-    key_text,
     member_text,
     ttl_text,
 )
-from kvgossip.client.asking.request import Reply, Request
+from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
+from kvgossip.client.asking.targets import FLAG, Text, key_text, target_of
 from kvgossip.client.batch import batch_call, line_of
-from kvgossip.client.calls import (
-    FLAG,
-    PAGE_MAX,
-    Call,
-    Page,
-    conditions_of,
-    expect,
-    query_of,
-    read_written,
-    target_of,
-)
+from kvgossip.client.calls import conditions_of, read_written
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
 from kvgossip.client.errors import Conflict
-from kvgossip.client.values import BYTES
 
 CHANGES_MAX = 500
 """How many elements one request changes. A node accepts twice as many, in at most 1 MiB."""
@@ -91,38 +80,14 @@ def touch(kind: str, key: str, ttl: Duration | None, if_match: Entry | Written |
     return Call(Request("POST", target, None, headers, may_repeat=True), _read_is_found)
 
 
-def page(kind: str, name: str, cursor: str | None, *, limit: int = PAGE_MAX) -> Call[Page]:
-    """List the members of a set, or the fields of a map with their values as JSON shows them."""
-
-    def read(reply: Reply) -> Page:
-        expect(reply, 200)
-        document = reply.json()
-        found = document["members"] if kind == "set" else list(document["fields"].items())
-        return Page(found, document["cursor"])
-
-    return Call(Request("GET", target_of(kind, name, {"limit": limit, "cursor": cursor})), read)
-
-
-def names(kind: str, cursor: str | None, *, prefix: str = "", limit: int = PAGE_MAX) -> Call[Page]:
-    """List the names of the sets or maps."""
-
-    def read(reply: Reply) -> Page:
-        expect(reply, 200)
-        document = reply.json()
-        return Page(document["keys"], document["cursor"])
-
-    query = query_of({"prefix": prefix or None, "limit": limit, "cursor": cursor})
-    return Call(Request("GET", f"/v1/{kind}?{query}"), read)
-
-
 def number(kind: str, name: str, question: str) -> Call[int]:
     """Read the ``count`` of the elements, or the ``sum`` of the fields."""
-    return _counting(Request("GET", target_of(kind, name, {question: FLAG})), question)
+    return number_call(Request("GET", target_of(kind, name, {question: FLAG})), question)
 
 
-def clear(kind: str, name: str) -> Call[int]:
+def clear(kind: str, name: Text) -> Call[int]:
     """Delete all elements. The result is how many there were."""
-    return _counting(Request("DELETE", target_of(kind, name)), "deleted")
+    return number_call(Request("DELETE", target_of(kind, name)), "deleted")
 
 
 def delete_if(kind: str, name: str, element: str, etag: str = "*") -> Call[bool]:
@@ -160,7 +125,7 @@ def add_members(name: str, members: Iterable[object], ttl: Duration | None = Non
     """Add members. The result of each call is how many were new."""
     ttl_s, texts = ttl_text(ttl), checked_members(name, members)
     if ttl_s is None:
-        return _change_members(name, texts, "add", "added")
+        return change_members(name, texts, "add", "added")
     target_of("set", name)  # validates the name
     put = {"op": "put", "kind": "set", "key": name, "ttl": float(ttl_s)}
     lines = [line_of(put | {"member": text}) for text in texts]
@@ -169,7 +134,15 @@ def add_members(name: str, members: Iterable[object], ttl: Duration | None = Non
 
 def remove_members(name: str, members: Iterable[object]) -> list[Call[int]]:
     """Remove members. The result of each call is how many were present."""
-    return _change_members(name, possible_members(name, members), "remove", "removed")
+    return change_members(name, possible_members(name, members), "remove", "removed")
+
+
+def change_members(name: Text, members: list[str], action: str, counted: str) -> list[Call[int]]:
+    """``add`` or ``remove`` validated members. Each result is the field ``counted`` of a response."""
+    target = target_of("set", name)
+    parts = _parts([json.dumps(member).encode() for member in members])
+    bodies = (b'{"%s":[%s]}' % (action.encode(), b",".join(part)) for part in parts)
+    return [number_call(Request("POST", target, body, may_repeat=True), counted) for body in bodies]
 
 
 # -- maps
@@ -186,20 +159,7 @@ def is_possible_field(name: str, field: object) -> bool:
 
 
 def get_field(name: str, field: str) -> Call[Entry | None]:
-    def read(reply: Reply) -> Entry | None:
-        if reply.status == 404:
-            return None
-        expect(reply, 200)
-        headers, expires = reply.headers, reply.headers.get("Kv-Expires")
-        return Entry(
-            field,
-            reply.body,
-            headers.get("Content-Type", BYTES),
-            headers.get("ETag", ""),
-            None if expires is None else int(expires),
-        )
-
-    return Call(Request("GET", target_of("map", name, {"field": _field(name, field)})), read)
+    return calls.entry_call(field, target_of("map", name, {"field": _field(name, field)}))
 
 
 def get_fields(name: str, fields: Sequence[str]) -> Call[list[Entry | None]]:
@@ -274,13 +234,6 @@ def _field_request(
     return Request("PUT", target, body, {"Content-Type": content_type, **headers})
 
 
-def _change_members(name: str, members: list[str], word: str, counted: str) -> list[Call[int]]:
-    target = target_of("set", name)
-    parts = _parts([json.dumps(member).encode() for member in members])
-    bodies = (b'{"%s":[%s]}' % (word.encode(), b",".join(part)) for part in parts)
-    return [_counting(Request("POST", target, body, may_repeat=True), counted) for body in bodies]
-
-
 def _patch_piece(field: str, value: object) -> bytes | None:
     """Return ``"field":value`` for a merge patch, or None if a patch cannot express the value."""
     if value is None or isinstance(value, dict):
@@ -312,14 +265,6 @@ def _parts(pieces: list[bytes]) -> Iterator[list[bytes]]:
         size += len(piece) + 1
     if part:
         yield part
-
-
-def _counting(request: Request, field: str) -> Call[int]:
-    def read(reply: Reply) -> int:
-        expect(reply, 200)
-        return int(reply.json()[field])
-
-    return Call(request, read)
 
 
 def _read_is_found(reply: Reply) -> bool:

@@ -8,9 +8,9 @@ None is a transaction: other clients may see the state between two of its reques
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, TypeVar
 
-from kvgossip.client import element_calls
-from kvgossip.client.arguments import field_text, key_text
-from kvgossip.client.calls import Call, Page
+from kvgossip.client import element_calls, listings
+from kvgossip.client.arguments import field_text
+from kvgossip.client.asking.request import Call
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import Conflict
 
@@ -55,7 +55,8 @@ def send_all(calls: Iterable[Call[Any]]) -> Procedure[int]:
 
 def first(kind: str, name: str) -> Procedure[Any]:
     """Return the first item of a listing, or None if the collection is empty."""
-    return _first(lambda cursor: element_calls.page(kind, name, cursor, limit=1))
+    found = yield from _collect(listings.elements(kind, name, limit=1))
+    return found[0] if found else None
 
 
 def exists(kind: str, name: object) -> Procedure[bool]:
@@ -64,14 +65,11 @@ def exists(kind: str, name: object) -> Procedure[bool]:
         return False
     if not element_calls.is_possible_field(name, ""):
         return False
-    found = yield from _first(
-        lambda cursor: element_calls.names(kind, cursor, prefix=key_text(name), limit=1)
-    )
-    return bool(found == name)
+    return (yield from _collect(listings.keys(kind, name, limit=1))) == [name]
 
 
 def count_names(kind: str) -> Procedure[int]:
-    return len((yield from _everything(lambda cursor: element_calls.names(kind, cursor))))
+    return len((yield from _collect(listings.keys(kind))))
 
 
 # -- sets
@@ -88,7 +86,7 @@ def joined(operands: Iterable[Iterable[Any]]) -> list[Any]:
 
 
 def members(name: str) -> Procedure[set[str]]:
-    return set((yield from _everything(lambda cursor: element_calls.page("set", name, cursor))))
+    return set((yield from _collect(listings.elements("set", name))))
 
 
 def has_member(name: str, member: object) -> Procedure[bool]:
@@ -102,9 +100,9 @@ def common(name: str, values: Iterable[object]) -> Procedure[set[str]]:
     wanted = element_calls.possible_members(name, [value for value in values if isinstance(value, str)])
     found: set[str] = set()
     if len(wanted) > PROBES_MAX:
-        page = yield element_calls.page("set", name, None)
-        found = set(page.items).intersection(wanted)
-        wanted = [] if page.cursor is None else [text for text in wanted if text not in found]
+        pages = listings.elements("set", name)
+        found = set((yield next(pages))).intersection(wanted)
+        wanted = [] if next(pages, None) is None else [text for text in wanted if text not in found]
     for text in wanted:
         if (yield element_calls.has(name, text)):
             found.add(text)
@@ -174,22 +172,21 @@ def replace_fields(name: str, pairs: Iterable[tuple[object, object]]) -> Procedu
     """Store before removing, so that a field that stays is never absent."""
     fields = element_calls.checked_fields(name, pairs)
     writes = element_calls.merge(name, fields)
-    present = yield from _everything(lambda cursor: element_calls.page("map", name, cursor))
+    present = yield from _collect(listings.elements("map", name))
     yield from send_all(writes)
     yield from send_all(element_calls.delete_fields(name, [key for key, _ in present if key not in fields]))
 
 
-def items_page(name: str, cursor: str | None) -> Procedure[Page]:
+def typed_items(name: str, page: listings.Page) -> Procedure[list[tuple[str, Any]]]:
     """Return a page of fields, with their values exactly as ``get`` returns them.
 
     A listing has no content types. It shows text and UTF-8 bytes alike as a string, and other bytes as an
     object that JSON could also contain. Those fields are read again in one batch, which has the types.
     """
-    page = yield element_calls.page("map", name, cursor)
-    values = dict(page.items)
+    values = dict((yield page))
     ambiguous = [
         field
-        for field, value in page.items
+        for field, value in values.items()
         if isinstance(value, str) or (isinstance(value, dict) and value.keys() == {"base64"})
     ]
     if ambiguous:
@@ -198,7 +195,7 @@ def items_page(name: str, cursor: str | None) -> Procedure[Page]:
                 del values[field]
             else:
                 values[field] = entry.value
-    return Page(list(values.items()), page.cursor)
+    return list(values.items())
 
 
 def find_field(name: str, field: Any) -> Procedure[Entry | None]:
@@ -247,17 +244,8 @@ def set_default(name: str, field: str, default: Any) -> Procedure[Any]:
     return entry.value
 
 
-def _first(listing: Callable[[str | None], Call[Page]]) -> Procedure[Any]:
-    page = yield listing(None)
-    while not page.items and page.cursor is not None:  # a page may hold only tombstones
-        page = yield listing(page.cursor)
-    return page.items[0] if page.items else None
-
-
-def _everything(listing: Callable[[str | None], Call[Page]]) -> Procedure[list[Any]]:
-    page = yield listing(None)
-    found = list(page.items)
-    while page.cursor is not None:
-        page = yield listing(page.cursor)
-        found += page.items
+def _collect(listing: listings.Listing) -> Procedure[list[Any]]:
+    found = []
+    for page in listing:
+        found += yield page
     return found

@@ -12,11 +12,11 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.client import pages
 from kvgossip.cli.client.client import Client
 from kvgossip.cli.flags.nodes import ABOUT_ONE_NODE, TIMEOUT_S, Nodes
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.client import listings
 from tests.api.served import Served
 
 Captured = pytest.CaptureFixture[str]
@@ -273,7 +273,7 @@ def test_a_delete_by_prefix_is_not_sent_twice() -> None:
 def test_a_listing_goes_on_at_the_same_cursor_on_another_node(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pages, "PAGE_MAX", 2)
+    monkeypatch.setattr(listings, "PAGE_MAX", 2)
     names = [f"paged/{number}" for number in range(5)]
     for name in names:
         served.put(f"/v1/kv/{name}", b"x")
@@ -286,7 +286,7 @@ def test_a_listing_goes_on_at_the_same_cursor_on_another_node(
 
     with server(first_page_only) as first:
         client = Client(f"{first.url},{url_of(served)}")
-        assert list(pages.read_keys(client, "kv", "paged/")) == names
+        assert list(client.iterate(listings.keys("kv", "paged/"))) == names
         assert "cursor=" not in first.asked[0][1]
         assert "cursor=" in first.asked[1][1], "it was asked for the second page"
         assert client.url == url_of(served)

@@ -18,7 +18,7 @@ from kvgossip import (
     TooFewCopies,
     Unavailable,
 )
-from kvgossip.client import calls
+from kvgossip.client import listings
 from kvgossip.client.asking.async_asker import REQUESTS_MAX
 from kvgossip.client.async_client import AsyncMv
 from kvgossip.client.client import Mv
@@ -87,8 +87,7 @@ def test_copies_that_are_not_there_are_an_error_that_says_how_many_are(kv):
 
 
 def test_many_keys_come_in_order_page_by_page(kv, monkeypatch):
-    page = calls.page
-    monkeypatch.setattr(calls, "page", lambda *args, **named: page(*args, **named, limit=2))
+    monkeypatch.setattr(listings, "PAGE_MAX", 2)
     names = [f"many/{number}" for number in range(5)]
     kv.batch().set(names[4], 4).set(names[0], 0).run()
     for number, name in enumerate(names):

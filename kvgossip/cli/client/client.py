@@ -3,15 +3,18 @@
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from urllib.parse import quote
+from typing import Any, TypeVar
 
 from kvgossip.cli.client.reply import Reply, command_error, exit_code_of
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.client.asking.asker import Asker, Stream
-from kvgossip.client.asking.request import Request
+from kvgossip.client.asking.request import Call, Request
+from kvgossip.client.asking.targets import RawText, target_of
 from kvgossip.client.errors import NotReached, RequestError
 
-__all__ = ["Client", "Reply", "exit_code_of", "key_target"]
+__all__ = ["Client", "Reply", "exit_code_of", "key_target", "raw"]
+
+T = TypeVar("T")
 
 
 class Client:
@@ -35,10 +38,21 @@ class Client:
 
     def expect(self, method: str, target: str) -> dict[str, object]:
         """The JSON of a 200. Raises ``CommandError``."""
-        reply = self.request(method, target)
-        if reply.status != 200:
-            raise reply.refusal()
-        return reply.json()
+        return self.request(method, target).check(200).json()
+
+    def call(self, call: Call[T]) -> T:
+        """Send a call of the Python client, and return its result. Raises ``CommandError``.
+
+        Unlike that client, a command never repeats a write whose outcome is unknown.
+        """
+        try:
+            return call.read(self._ask(call.request._replace(may_repeat=False)))
+        except RequestError as error:
+            raise command_error(error) from None
+
+    def iterate(self, listing: Iterable[Call[list[Any]]]) -> Iterator[Any]:
+        """Yield the items of a listing, holding one page at a time. Raises ``CommandError``."""
+        return (item for page in listing for item in self.call(page))
 
     def converse(self, target: str, parts: Iterable[bytes]) -> Iterator[bytes]:
         """POST ``parts`` as they come, and yield the lines of a 200 as they come. Raises ``CommandError``.
@@ -117,6 +131,11 @@ class Client:
             raise command_error(error) from None
 
 
-def key_target(key: str | bytes, *, is_mv: bool) -> str:
-    """The path of a key. Its bytes are sent unchanged, whatever encoding the shell or the disk uses."""
-    return f"/v1/{'mv' if is_mv else 'kv'}/{quote(os.fsencode(key), safe='/')}"
+def raw(text: str | bytes) -> RawText:
+    """The bytes of an argument or a file name, unchanged, whatever encoding the shell or the disk uses."""
+    return RawText(os.fsencode(text))
+
+
+def key_target(kind: str, key: str | bytes, **parameters: str | None) -> str:
+    """The target of a key, a set or a map. Parameters that are None are left out."""
+    return target_of(kind, raw(key), {name: text and raw(text) for name, text in parameters.items()})

@@ -5,11 +5,12 @@ from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from kvgossip.cli.client.client import Client, key_target
+from kvgossip.cli.client.client import Client, key_target, raw
 from kvgossip.cli.client.operations import named, perform, refusal_in
-from kvgossip.cli.client.pages import parameter, read_items
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.output import bytes_in
+from kvgossip.client import listings
+from kvgossip.client.asking.targets import FLAG, prefix_target
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, make_element, make_key, make_whole, name_of
 from kvgossip.model.value import DEFAULT_CONTENT_TYPE, Value
 
@@ -38,7 +39,7 @@ def read_range(nodes: Nodes, kind: Kind, prefix: str) -> Iterator[tuple[Key, Pre
     if kind in COLLECTIONS:
         yield from _read_elements(Client(nodes), kind, prefix)
         return
-    for item in read_items(Client(nodes), kind.name.lower(), prefix, "values"):
+    for item in Client(nodes).iterate(listings.items(kind.name.lower(), raw(prefix), values=FLAG)):
         key = make_key(kind, item["key"].encode())
         if "problem" in item:  # too large for a page
             yield from zip([key], read_present(nodes, [key]), strict=True)
@@ -48,10 +49,10 @@ def read_range(nodes: Nodes, kind: Kind, prefix: str) -> Iterator[tuple[Key, Pre
 
 
 def _read_elements(client: Client, kind: Kind, prefix: str) -> Iterator[tuple[Key, Present]]:
-    target = f"/v1/{kind.name.lower()}?{parameter('prefix', prefix)}"
-    if client.request("GET", f"{target}&limit=1").problem == "unknown-path":
+    word = kind.name.lower()
+    if client.request("GET", prefix_target(word, raw(prefix), {"limit": 1})).problem == "unknown-path":
         return  # a node of an older release has none
-    for line in client.follow(target, {"Accept": "application/x-ndjson"}):
+    for line in client.follow(prefix_target(word, raw(prefix)), {"Accept": "application/x-ndjson"}):
         item = json.loads(line)
         if "problem" in item:
             raise refusal_in(item)
@@ -73,11 +74,8 @@ def _read_answer(nodes: Nodes, key: Key, answer: Mapping[str, Any]) -> Present:
     if status == 404:
         return Present((), context, None)
     if status == 413:  # too large for a line
-        reply = Client(nodes).request(
-            "GET", key_target(name_of(key), is_mv=True), headers={"Accept": "application/json"}
-        )
-        if reply.status not in (200, 300):
-            raise reply.refusal()
+        target, headers = key_target("mv", name_of(key)), {"Accept": "application/json"}
+        reply = Client(nodes).request("GET", target, headers=headers).check(200, 300)
         siblings, context, etag = json.loads(reply.body), reply.context, reply.headers["ETag"]
     elif status not in (200, 300):
         raise refusal_in(answer)

@@ -24,9 +24,13 @@ class Reply(request.Reply):
 
     def refusal(self) -> CommandError:
         """What the node says was wrong, in one line."""
-        is_older = self.problem == "unknown-path"
-        code = ExitCode.FAILURE if is_older else exit_code_of(self.status)
-        return CommandError(str(self.error()), code, status=self.status)
+        return command_error(self.error())
+
+    def check(self, *statuses: int) -> "Reply":
+        """Return this response if it has one of ``statuses``. Otherwise raise its ``refusal``."""
+        if self.status not in statuses:
+            raise self.refusal()
+        return self
 
 
 def exit_code_of(status: int) -> ExitCode:
@@ -43,6 +47,8 @@ def command_error(error: RequestError, more: str = "") -> CommandError:
         code = ExitCode.USAGE
     elif isinstance(error, NotReached) and not isinstance(error, NoNode):
         code = exit_code_of(error.status) if error.status else ExitCode.UNREACHABLE
-    elif isinstance(error, Refused | NoNode):  # a wrong account or address is for the user to correct
+    elif isinstance(error, NoNode):  # a wrong address, like a wrong account, is for the user to correct
         code = ExitCode.USAGE if error.status in (401, 404) else exit_code_of(error.status)
+    elif isinstance(error, Refused) and error.problem != "unknown-path":  # that means an older release
+        code = ExitCode.USAGE if error.status == 401 else exit_code_of(error.status)
     return CommandError(f"{error}{more}", code, status=getattr(error, "status", None))

@@ -29,8 +29,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     from kvgossip.cli.client.client import Client
 
-    reply = Client(arguments.url).request("POST", f"/v1/cluster/join/{quote(arguments.address, safe='')}")
-    if reply.status != 202:
-        raise reply.refusal()
+    reply = (
+        Client(arguments.url)
+        .request("POST", f"/v1/cluster/join/{quote(arguments.address, safe='')}")
+        .check(202)
+    )
     print(f"joining the cluster of {reply.json()['joining']}: kvgossip status shows the progress")
     return ExitCode.OK

@@ -27,9 +27,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import escape
 
-    reply = Client(arguments.url).request("POST", "/v1/cluster/leave")
-    if reply.status != 202:
-        raise reply.refusal()
+    reply = Client(arguments.url).request("POST", "/v1/cluster/leave").check(202)
     answer = reply.json()
     name, count = escape(str(answer["leaving"])), answer.get("unreplicated")  # older releases do not count
     if isinstance(count, int) and count:

@@ -73,11 +73,13 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _count_keys(client: "Client", status: dict[str, Any]) -> int:
     """How many keys have a value. Of a few, the node counts them; of many, it knows how many were deleted."""
+    from kvgossip.client import listings
+
     held, deleted = int(status["entries"]), int(status["retirement"]["waiting"])
     if held > COUNTED_MAX or not status["is_ready"]:
         return held - deleted
     try:
-        return sum(int(str(client.expect("GET", f"/v1/{kind}?count")["count"])) for kind in ("kv", "mv"))
+        return sum(client.call(listings.count(kind)) for kind in ("kv", "mv"))
     except CommandError:  # the account may not read them all
         return held - deleted
 
@@ -90,9 +92,7 @@ def _judge_as_anybody(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import print_json, print_rows
 
-    reply = Client(arguments.url.as_anybody()).request("GET", "/readyz")
-    if reply.status != 200:
-        raise reply.refusal()
+    reply = Client(arguments.url.as_anybody()).request("GET", "/readyz").check(200)
     _, *notes = reply.body.decode().splitlines()
     if arguments.output == "json":
         print_json({"is_ready": True, "notes": notes})

@@ -2,7 +2,7 @@
 
 import argparse
 
-from kvgossip.cli.flags.arguments import Commands, add_url, header_text
+from kvgossip.cli.flags.arguments import Commands, add_amount, add_url, header_text
 from kvgossip.cli.keys.writing import ttl_text
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import is_interactive
@@ -21,14 +21,7 @@ def add_command(commands: Commands) -> None:
         "\n  kvgossip add rate/ada --ttl 1m",
     )
     parser.add_argument("key", metavar="KEY", help="the key of the counter")
-    parser.add_argument(
-        "amount",
-        metavar="NUMBER",
-        nargs="?",
-        type=int,
-        default=1,
-        help="the amount to add, which may be negative (default: 1)",
-    )
+    add_amount(parser)
     parser.add_argument(
         "--ttl",
         type=ttl_text,
@@ -48,9 +41,10 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client, key_target
-    from kvgossip.cli.collections.request import add
 
-    add(Client(arguments.url), key_target(arguments.key, is_mv=False), arguments)
+    target = key_target("kv", arguments.key, add=str(arguments.amount), ttl=arguments.ttl)
+    headers = {"Idempotency-Key": arguments.name} if arguments.name else {}
+    print(Client(arguments.url).request("POST", target, headers=headers).check(200).body.decode().strip())
     if is_interactive():
         from kvgossip.cli.keys.hints import note_namesakes
 

@@ -2,7 +2,7 @@
 
 import argparse
 
-from kvgossip.cli.flags.arguments import Commands, add_url
+from kvgossip.cli.flags.arguments import Commands, add_amount, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import is_interactive
 
@@ -17,23 +17,16 @@ def add_command(commands: Commands) -> None:
     )
     parser.add_argument("map", metavar="MAP", help="the name of the map")
     parser.add_argument("field", metavar="FIELD", help="the field that holds the counter")
-    parser.add_argument(
-        "amount",
-        metavar="NUMBER",
-        nargs="?",
-        type=int,
-        default=1,
-        help="the amount to add, which may be negative (default: 1)",
-    )
+    add_amount(parser)
     add_url(parser)
     parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.collections.request import add, target_of
+    from kvgossip.cli.client.client import Client, key_target
 
-    add(Client(arguments.url), target_of("map", arguments.map, field=arguments.field), arguments)
+    target = key_target("map", arguments.map, field=arguments.field, add=str(arguments.amount))
+    print(Client(arguments.url).request("POST", target).check(200).body.decode().strip())
     if is_interactive():
         from kvgossip.cli.keys.hints import note_namesakes
 

@@ -29,28 +29,25 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.collections.request import names, pages, target_of
+    from kvgossip.cli.client.client import Client, key_target, raw
     from kvgossip.cli.terminal.names import print_names
+    from kvgossip.client import listings
 
     client, name = Client(arguments.url), arguments.name
     if arguments.sum and (name is None or arguments.field is not None):
         arguments.parser.error("--sum requires MAP and takes no FIELD")
     if name is None:
-        print_names(names(client, "map"), arguments.format)
+        print_names(client.iterate(listings.keys("map")), arguments.format)
         return ExitCode.OK
     if arguments.field is not None:
         _print_field(arguments)
         return ExitCode.OK
     if arguments.sum:
-        found = client.expect("GET", f"{target_of('map', name)}?sum")
+        found = client.expect("GET", f"{key_target('map', name)}?sum")
         print(found["sum"])
         is_empty = not found["count"]
     else:
-        fields: dict[str, object] = {}
-        for page in pages(client, "map", name, "fields"):
-            assert isinstance(page, dict)
-            fields |= page
+        fields = dict(client.iterate(listings.elements("map", raw(name))))
         _print_fields(fields, arguments.format or "json")
         is_empty = not fields
     if is_empty:
@@ -61,11 +58,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _print_field(arguments: argparse.Namespace) -> None:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.collections.request import ask, target_of
+    from kvgossip.cli.client.client import Client, key_target
 
+    target = key_target("map", arguments.name, field=arguments.field)
     try:
-        reply = ask(Client(arguments.url), "GET", target_of("map", arguments.name, field=arguments.field))
+        reply = Client(arguments.url).request("GET", target).check(200)
     except CommandError as error:
         from kvgossip.cli.keys.hints import explain_missing
 

@@ -23,18 +23,17 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.collections.request import ask, clear, target_of
+    from kvgossip.cli.client.client import Client, key_target
 
     if arguments.all is bool(arguments.fields):
         arguments.parser.error("specify either the fields to remove or --all")
+    client = Client(arguments.url)
     if arguments.all:
-        count = clear(arguments, "map")
+        count = client.expect("DELETE", key_target("map", arguments.name))["deleted"]
         print(f"removed {count:,}")
     else:
-        client = Client(arguments.url)
-        targets = (target_of("map", arguments.name, field=field) for field in arguments.fields)
-        count = sum("Kv-Dot" in ask(client, "DELETE", target).headers for target in targets)
+        targets = (key_target("map", arguments.name, field=field) for field in arguments.fields)
+        count = sum("Kv-Dot" in client.request("DELETE", target).check(204).headers for target in targets)
     if not count:
         from kvgossip.cli.keys.hints import note_wrong_type
 

@@ -30,15 +30,14 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.collections.request import ask, target_of
+    from kvgossip.cli.client.client import Client, key_target
     from kvgossip.cli.keys.values import from_text
 
     given = from_text(arguments.text)
     if arguments.type is not None:
         given = given._replace(content_type=arguments.type)
-    target = target_of("map", arguments.name, field=arguments.field, ttl=arguments.ttl)
-    ask(Client(arguments.url), "PUT", target, given.body, given.headers)
+    target = key_target("map", arguments.name, field=arguments.field, ttl=arguments.ttl)
+    Client(arguments.url).request("PUT", target, body=given.body, headers=given.headers).check(201, 204)
     if is_interactive():
         from kvgossip.cli.keys.hints import note_namesakes
 

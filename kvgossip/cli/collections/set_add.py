@@ -28,9 +28,15 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.collections.members import add_expiring, change
+    from kvgossip.cli.client.client import Client, key_target, raw
+    from kvgossip.client.element_calls import change_members, checked_members
 
-    count = change(arguments, "add", "added") if arguments.ttl is None else add_expiring(arguments)
+    client, members = Client(arguments.url), checked_members(arguments.name, arguments.members)
+    if arguments.ttl is None:
+        count = sum(map(client.call, change_members(raw(arguments.name), members, "add", "added")))
+    else:
+        targets = (key_target("set", arguments.name, member=one, ttl=arguments.ttl) for one in members)
+        count = sum(client.request("PUT", one, body=b"").check(201, 204).status == 201 for one in targets)
     print(f"added {count:,}")
     if is_interactive():
         from kvgossip.cli.keys.hints import note_namesakes

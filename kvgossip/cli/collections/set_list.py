@@ -24,22 +24,21 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.collections.request import names, pages, target_of
+    from kvgossip.cli.client.client import Client, key_target, raw
     from kvgossip.cli.terminal.names import print_names
+    from kvgossip.client import listings
 
     client = Client(arguments.url)
     if arguments.name is None:
         if arguments.count:
             arguments.parser.error("--count requires SET")
-        print_names(names(client, "set"), arguments.format)
+        print_names(client.iterate(listings.keys("set")), arguments.format)
         return ExitCode.OK
     if arguments.count:
-        count = client.expect("GET", f"{target_of('set', arguments.name)}?count")["count"]
+        count = client.expect("GET", f"{key_target('set', arguments.name)}?count")["count"]
         print(count)
     else:
-        found = pages(client, "set", arguments.name, "members")
-        count = print_names((str(member) for page in found for member in page), arguments.format)
+        count = print_names(client.iterate(listings.elements("set", raw(arguments.name))), arguments.format)
     if not count:
         from kvgossip.cli.keys.hints import note_wrong_type
 

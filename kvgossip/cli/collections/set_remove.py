@@ -22,12 +22,15 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.collections.members import change
-    from kvgossip.cli.collections.request import clear
+    from kvgossip.cli.client.client import Client, raw
+    from kvgossip.client.element_calls import change_members, checked_members, clear
 
     if arguments.all is bool(arguments.members):
         arguments.parser.error("specify either the members to remove or --all")
-    count = clear(arguments, "set") if arguments.all else change(arguments, "remove", "removed")
+    client, name = Client(arguments.url), raw(arguments.name)
+    members = checked_members(arguments.name, arguments.members)
+    calls = [clear("set", name)] if arguments.all else change_members(name, members, "remove", "removed")
+    count = sum(map(client.call, calls))
     print(f"removed {count:,}")
     if not count:
         from kvgossip.cli.keys.hints import note_wrong_type

@@ -35,11 +35,11 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.collections.request import ask, target_of
+    from kvgossip.cli.client.client import Client, key_target
 
+    target = key_target(arguments.kind, arguments.key, ttl=arguments.ttl)
     try:
-        ask(Client(arguments.url), "POST", target_of(arguments.kind, arguments.key, ttl=arguments.ttl))
+        Client(arguments.url).request("POST", target).check(204)
     except CommandError as error:
         from kvgossip.cli.keys.hints import explain_missing
 

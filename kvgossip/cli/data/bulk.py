@@ -117,7 +117,7 @@ def _put(client: Client, file: File) -> int:
     content_type = type_of_file(file.path.name, body)
     headers = {"Content-Type": content_type} if content_type else {}
     for tries_left in reversed(range(OVERLOAD_TRIES_MAX)):
-        reply = client.request("PUT", key_target(file.key, is_mv=False), body=body, headers=headers)
+        reply = client.request("PUT", key_target("kv", file.key), body=body, headers=headers)
         if reply.status in (201, 204):
             return len(body)
         if not (reply.status == 503 and "Retry-After" in reply.headers and tries_left):

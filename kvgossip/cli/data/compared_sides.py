@@ -5,14 +5,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 from typing import IO, NamedTuple, Protocol
 
-from kvgossip.cli.client.client import Client
+from kvgossip.cli.client.client import Client, raw
 from kvgossip.cli.client.expiry import wall_ms
-from kvgossip.cli.client.pages import read_items
 from kvgossip.cli.client.present import Present, read_present, read_range
 from kvgossip.cli.data.translated import check_is_own
 from kvgossip.cli.data.value_lines import check_lines, read_values
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.client import listings
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_key, name_of
 from kvgossip.model.value import Value
 
@@ -55,7 +55,7 @@ class NodeSide:
                 for key, present in read_range(self._nodes, kind, self._prefix):
                     yield key, _seen(present)
             else:
-                for item in read_items(Client(self._nodes), kind.name.lower(), self._prefix):
+                for item in Client(self._nodes).iterate(listings.items(kind.name.lower(), raw(self._prefix))):
                     yield make_key(kind, item["key"].encode()), Look(item["etag"], None)
 
     def look(self, keys: Sequence[Key], seen: Sequence[Look]) -> Iterable[Look]:

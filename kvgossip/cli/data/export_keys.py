@@ -117,9 +117,7 @@ def _check_whole(nodes: Nodes, *, allows_partial: bool) -> str:
 
     Raises ``CommandError`` if the node does not serve, or if there is such a note and it is not allowed.
     """
-    reply = Client(nodes).request("GET", "/readyz")
-    if reply.status != 200:
-        raise reply.refusal()
+    reply = Client(nodes).request("GET", "/readyz").check(200)
     note = next((line for line in reply.body.decode().splitlines() if line.startswith(MAY_LACK_DATA)), "")
     if note and not allows_partial:
         raise CommandError(

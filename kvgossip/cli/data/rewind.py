@@ -19,9 +19,8 @@ from itertools import groupby
 from operator import itemgetter
 from typing import IO
 
-from kvgossip.cli.client.client import Client
+from kvgossip.cli.client.client import Client, raw
 from kvgossip.cli.client.expiry import wall_ms
-from kvgossip.cli.client.pages import parameter, read_keys
 from kvgossip.cli.client.present import read_present, read_range
 from kvgossip.cli.data.changes import Counts, KeyChange, Wanted, carry_out, in_parts, replace
 from kvgossip.cli.files.input_file import seekable
@@ -30,6 +29,8 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import Listing, escape
 from kvgossip.cli.terminal.plural import counted
+from kvgossip.client import listings
+from kvgossip.client.asking.targets import query_of
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_key, name_of
 from kvgossip.store.backup_file import About, BackupReader
 
@@ -85,7 +86,7 @@ def rewind(
 def _report(nodes: Nodes, prefix: str, counts: Counts, *, is_complete: bool) -> None:
     """Have the node log the rewind. A failure here is printed, and changes neither result nor exit code."""
     shown = os.fsencode(prefix).decode(errors="backslashreplace")
-    query = f"{parameter('prefix', shown.encode())}&put={counts.put}&deleted={counts.delete}"
+    query = query_of({"prefix": shown, "put": counts.put, "deleted": counts.delete})
     try:
         reply = Client(nodes).request("POST", f"/v1/rewinds?{query}{'' if is_complete else '&incomplete'}")
         if reply.status != 204 and reply.problem != "unknown-path":  # release 0.3.0 logs no rewinds
@@ -139,7 +140,7 @@ def _list(nodes: Nodes, kind: Kind, prefix: str) -> Iterator[Key]:
     """The keys that the node has now, in order."""
     if kind in COLLECTIONS:
         return (key for key, _ in read_range(nodes, kind, prefix))
-    names = read_keys(Client(nodes), kind.name.lower(), os.fsencode(prefix))
+    names = Client(nodes).iterate(listings.keys(kind.name.lower(), raw(prefix)))
     return (make_key(kind, name.encode()) for name in names)
 
 

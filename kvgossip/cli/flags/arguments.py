@@ -73,6 +73,11 @@ def add_key(parser: argparse.ArgumentParser) -> None:
     add_mv(parser)
 
 
+def add_amount(parser: argparse.ArgumentParser) -> None:
+    text = "the amount to add, which may be negative (default: 1)"
+    parser.add_argument("amount", metavar="NUMBER", nargs="?", type=int, default=1, help=text)
+
+
 def add_context(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--context", help="with --mv, the causal context printed by the last read or write of the key"

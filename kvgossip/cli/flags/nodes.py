@@ -1,7 +1,6 @@
 """Which nodes a command may ask, how, and how long it waits: what the flags of ``add_url`` say together."""
 
 from collections.abc import Callable
-from copy import copy
 from functools import cached_property
 
 from kvgossip.client.asking.turn import Turn
@@ -66,6 +65,8 @@ class Nodes:
         return ""
 
     def _with(self, **changed: object) -> "Nodes":
+        from copy import copy
+
         _ = self.turn  # shared from now on
         nodes = copy(self)
         vars(nodes).update(changed)

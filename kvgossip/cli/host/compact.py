@@ -30,9 +30,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
 
     client = Client(arguments.url)
-    begun = client.request("POST", "/v1/compact")
-    if begun.status != 202:
-        raise begun.refusal()
+    begun = client.request("POST", "/v1/compact").check(202)
     number, busy_s = begun.json()["number"], time.monotonic()
     assert isinstance(number, int)
     while time.monotonic() < busy_s + IDLE_S_MAX:

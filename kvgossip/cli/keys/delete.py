@@ -12,6 +12,7 @@ from kvgossip.cli.flags.prefixed import LOOKUPS_MAX, add_keys_or_prefix, chosen_
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.names import escape_fully, print_names
 from kvgossip.cli.terminal.output import is_interactive, note
+from kvgossip.cli.terminal.plural import counted
 
 
 def add_command(commands: Commands) -> None:
@@ -66,7 +67,7 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
     headers = {} if arguments.context is None else {"Kv-Context": arguments.context}
     lookups_left = LOOKUPS_MAX
     for count, key in enumerate(names):
-        target = key_target(key, is_mv=arguments.mv)
+        target = key_target(kind, key)
         reply = client.request(
             "DELETE", target, headers=headers | ({"If-Match": "*"} if lookups_left else {})
         )
@@ -75,7 +76,11 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
             reply = client.request("DELETE", target, headers=headers)
         if reply.status != 204:
             refusal = reply.refusal()
-            so_far = f"; {_keys(count)} before it {'was' if count == 1 else 'were'} deleted" if count else ""
+            so_far = (
+                f"; {counted(count, 'key')} before it {'was' if count == 1 else 'were'} deleted"
+                if count
+                else ""
+            )
             raise CommandError(f"{refusal}{so_far}", refusal.code)
         hint = None
         if is_missing:
@@ -100,25 +105,25 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     """Delete the keys of one kind that begin with ``prefix``, or list them if this is a dry run."""
     if not prefix:
         arguments.parser.error("the prefix is empty and would match every key; nothing was deleted")
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.client.pages import parameter, read_keys
+    from kvgossip.cli.client.client import Client, raw
     from kvgossip.cli.keys.list_keys import after_listing
+    from kvgossip.client import listings
+    from kvgossip.client.asking.targets import prefix_target
 
     client, kind = Client(arguments.url), key_kind(arguments)
     if arguments.dry_run:
-        count = print_names(read_keys(client, kind, prefix), arguments.format)
-        print(f"would delete {_keys(count)}", file=sys.stderr)
+        count = print_names(client.iterate(listings.keys(kind, raw(prefix))), arguments.format)
+        print(f"would delete {counted(count, 'key')}", file=sys.stderr)
         after_listing(arguments, prefix, is_empty=not count, verb="deleted by this command")
         return ExitCode.OK
-    target = f"/v1/{kind}?{parameter('prefix', prefix)}"
-    count = _number(client.expect("GET", f"{target}&count"), "count")
+    count = client.call(listings.count(kind, raw(prefix)))
     if count and sys.stdin.isatty() and not arguments.yes:
         _ask(count, prefix)
     nodes = arguments.url.waiting(arguments.url.timeout_s + count / KEYS_PER_S_MIN)
-    answer = Client(nodes).expect("DELETE", target)
-    kept = _number(answer, "kept")
-    stays = f"; {_keys(kept)} written meanwhile stayed" if kept else ""
-    print(f"deleted {_keys(_number(answer, 'deleted'))}{stays}")
+    answer = Client(nodes).expect("DELETE", prefix_target(kind, raw(prefix)))
+    deleted, kept = (int(str(answer[field])) for field in ("deleted", "kept"))
+    stays = f"; {counted(kept, 'key')} written meanwhile stayed" if kept else ""
+    print(f"deleted {counted(deleted, 'key')}{stays}")
     is_explained = not count and explain_pattern(prefix)
     if not is_explained and (not count or is_interactive()):
         from kvgossip.cli.keys.hints import note_other_types
@@ -129,15 +134,11 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
 
 def _ask(count: int, prefix: str) -> None:
     """Raise ``CommandError`` unless the person at the terminal agrees."""
-    print(f"delete {_keys(count)} under the prefix {escape_fully(prefix)}? [y/N] ", end="", file=sys.stderr)
+    print(
+        f"delete {counted(count, 'key')} under the prefix {escape_fully(prefix)}? [y/N] ",
+        end="",
+        file=sys.stderr,
+    )
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise CommandError("nothing was deleted")
-
-
-def _keys(count: int) -> str:
-    return "1 key" if count == 1 else f"{count:,} keys"
-
-
-def _number(answer: dict[str, object], field: str) -> int:
-    return int(str(answer[field]))

@@ -71,7 +71,7 @@ def _read(arguments: argparse.Namespace) -> tuple["TypedValue", dict[str, str]]:
     from kvgossip.cli.client.client import Client, key_target
     from kvgossip.cli.keys.values import TypedValue, from_text
 
-    reply = Client(arguments.url).request("GET", key_target(arguments.key, is_mv=arguments.mv))
+    reply = Client(arguments.url).request("GET", key_target(key_kind(arguments), arguments.key))
     headers = {} if reply.context is None else {"Kv-Context": reply.context}
     if reply.status == 404:
         return from_text(""), {**headers, "If-None-Match": "*"}
@@ -80,8 +80,7 @@ def _read(arguments: argparse.Namespace) -> tuple["TypedValue", dict[str, str]]:
             "the key has siblings; resolve them with `kvgossip get --mv KEY --resolve VALUE`",
             ExitCode.CONFLICT,
         )
-    if reply.status != 200:
-        raise reply.refusal()
+    reply.check(200)
     if not _is_text(reply.body):
         raise CommandError(
             "the value is not UTF-8 text; save it with `kvgossip get`, and store it with `kvgossip put`"

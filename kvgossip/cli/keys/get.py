@@ -91,7 +91,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             arguments.parser.error("--etag and --resolve apply to a single key")
         return _get_several(arguments)
     (key,) = arguments.names
-    client, target = Client(arguments.url), key_target(key, is_mv=arguments.mv)
+    client, target = Client(arguments.url), key_target(key_kind(arguments), key)
     reply = client.request("GET", target)
     if arguments.etag and reply.status in (200, 300):
         print(reply.headers["ETag"])
@@ -118,9 +118,7 @@ def _resolve(client: "Client", target: str, text: str, context: str | None) -> E
     else:
         given = from_file(text.removeprefix("@")) if text.startswith("@") else from_text(text)
     headers = given.headers | ({} if context is None else {"Kv-Context": context})
-    written = client.request("PUT", target, body=given.body, headers=headers)
-    if written.status not in (201, 204):
-        raise written.refusal()
+    written = client.request("PUT", target, body=given.body, headers=headers).check(201, 204)
     if client.request("HEAD", target).status == 300:
         raise CommandError(
             "the value was written, but a concurrent write left siblings; read the key again",
@@ -188,7 +186,7 @@ def _get_several(arguments: argparse.Namespace) -> ExitCode:
 
     def read() -> "Iterator[tuple[str, Reply]]":
         for key in arguments.names:
-            reply = client.request("GET", key_target(key, is_mv=arguments.mv))
+            reply = client.request("GET", key_target(key_kind(arguments), key))
             if reply.status in (200, 300):
                 yield key, reply
             elif reply.status == 404:
@@ -212,12 +210,13 @@ def _get_several(arguments: argparse.Namespace) -> ExitCode:
 
 def _get_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     """Print all keys of one kind that begin with ``prefix``. FAILURE if the node left out a value."""
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.client.pages import read_items
+    from kvgossip.cli.client.client import Client, raw
+    from kvgossip.client import listings
+    from kvgossip.client.asking.targets import FLAG
 
     client, kind = Client(arguments.url), key_kind(arguments)
     unread: list[str] = []
-    items = _readable(read_items(client, kind, prefix, "values"), unread)
+    items = _readable(client.iterate(listings.items(kind, raw(prefix), values=FLAG)), unread)
     if arguments.output == "json":
         count = print_array(items)
     else:

@@ -9,18 +9,16 @@ They use only endpoints that release 0.3.0 has, and never change an exit code or
 module only when they need a lookup, which keeps their start-up short.
 """
 
-import os
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from shlex import quote
-from urllib.parse import quote_from_bytes
 
-from kvgossip.cli.client.client import Client, key_target
-from kvgossip.cli.client.pages import parameter
+from kvgossip.cli.client.client import Client, key_target, raw
 from kvgossip.cli.flags.arguments import KINDS
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import note
+from kvgossip.client import listings
 
 TIMEOUT_S = 2.0
 
@@ -112,10 +110,7 @@ def note_other_types(nodes: Nodes, prefix: str, kind: str, verb: str) -> None:
     found = []
     with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
         for other in (one for one in KINDS if one != kind):
-            only_names = "&keys" if other in ("kv", "mv") else ""
-            if client.expect("GET", f"/v1/{other}?{parameter('prefix', prefix)}&limit=1{only_names}").get(
-                "keys"
-            ):
+            if client.call(next(listings.keys(other, raw(prefix), limit=1))):
                 found.append(other)
     if found:
         types = _enumerated([_LISTS[one][0] for one in found])
@@ -128,13 +123,12 @@ def _existing(nodes: Nodes, name: str, kinds: list[str]) -> Iterator[str]:
     with suppress(CommandError, ValueError), closing(_client(nodes)) as client:
         for kind in kinds:
             if kind in ("kv", "mv"):
-                status = client.request("HEAD", key_target(name, is_mv=kind == "mv")).status
+                status = client.request("HEAD", key_target(kind, name)).status
                 if status not in (200, 300, 404):
                     return
                 exists = status != 404
             else:
-                page = client.expect("GET", f"/v1/{kind}/{quote_from_bytes(os.fsencode(name))}?limit=1")
-                exists = bool(page.get("members") or page.get("fields"))
+                exists = bool(client.call(next(listings.elements(kind, raw(name), limit=1))))
             if exists:
                 yield kind
 

@@ -2,7 +2,7 @@
 
 import argparse
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.flags.arguments import Commands, add_mv, add_output, add_url, key_kind, positive_count
 from kvgossip.cli.terminal.exit_code import ExitCode
@@ -91,24 +91,28 @@ def after_listing(arguments: argparse.Namespace, prefix: str, *, is_empty: bool,
 
 
 def _items(client: "Client", arguments: argparse.Namespace, *, keys_only: bool) -> Iterator[object]:
-    from kvgossip.cli.client.pages import read_items, read_keys
+    from kvgossip.client import listings
 
-    more = _bounds(arguments, "start", "end", "separator") + (["reverse"] if arguments.reverse else [])
-    read = read_keys if keys_only else read_items
-    return read(client, key_kind(arguments), arguments.prefix, *more, limit=arguments.limit)
+    listing = listings.keys if keys_only else listings.items
+    return client.iterate(listing(key_kind(arguments), limit=arguments.limit, **_selection(arguments)))
 
 
-def _count_keys(client: "Client", arguments: argparse.Namespace) -> object:
+def _count_keys(client: "Client", arguments: argparse.Namespace) -> int:
+    from kvgossip.client import listings
+
     if arguments.limit or arguments.separator:
         arguments.parser.error("--count cannot be combined with --limit or --separator")
-    query = "&".join(["count", *_bounds(arguments, "prefix", "start", "end")])
-    return client.expect("GET", f"/v1/{key_kind(arguments)}?{query}")["count"]
+    return client.call(listings.count(key_kind(arguments), **_selection(arguments)))
 
 
-def _bounds(arguments: argparse.Namespace, *names: str) -> list[str]:
-    from kvgossip.cli.client.pages import parameter
+def _selection(arguments: argparse.Namespace) -> dict[str, Any]:
+    """The parameters that select the keys and their order. A count has no order."""
+    from kvgossip.cli.client.client import raw
+    from kvgossip.client.asking.targets import FLAG
 
-    return [parameter(name, text) for name in names if (text := getattr(arguments, name))]
+    names = ("prefix", "start", "end", "separator")
+    texts = {name: raw(text) for name in names if (text := getattr(arguments, name))}
+    return {**texts, "reverse": FLAG if arguments.reverse and not arguments.count else None}
 
 
 def _print_table(items: Iterator[object]) -> int:

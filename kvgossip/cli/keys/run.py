@@ -54,11 +54,12 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.client import Client
-    from kvgossip.cli.client.pages import parameter, read_items
+    from kvgossip.cli.client.client import Client, raw
     from kvgossip.cli.keys.environment import EnvironmentBuilder
     from kvgossip.cli.keys.following import serve
     from kvgossip.cli.keys.runner import Runner
+    from kvgossip.client import listings
+    from kvgossip.client.asking.targets import FLAG, prefix_target
 
     prefixes = _prefixes(arguments.prefix)
     if not (prefixes and arguments.words):
@@ -71,10 +72,12 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     builder = EnvironmentBuilder(upcase=arguments.upcase, allowed=arguments.allow_env)
     if arguments.once:
         client = Client(arguments.url)
-        items = {prefix: read_items(client, "kv", prefix, "values") for prefix in prefixes}
+        items = {
+            prefix: client.iterate(listings.items("kv", raw(prefix), values=FLAG)) for prefix in prefixes
+        }
         _become(executable, arguments.words, builder.build(items))
     runner = Runner(executable, arguments.words, prefixes, builder, forwards_hup=arguments.forward_hup)
-    handlers = {f"/v1/kv?watch&{parameter('prefix', prefix)}": runner.handler(prefix) for prefix in prefixes}
+    handlers = {prefix_target("kv", raw(one), {"watch": FLAG}): runner.handler(one) for one in prefixes}
     serve(runner, arguments.url, handlers)
 
 

@@ -54,7 +54,7 @@ def _last_writes(client: "Client", arguments: argparse.Namespace) -> list[str]:
     from kvgossip.cli.client.client import key_target
     from kvgossip.cli.keys.hints import explain_missing, note_wrong_type
 
-    reply = client.request("GET", key_target(arguments.key, is_mv=arguments.mv))
+    reply = client.request("GET", key_target(key_kind(arguments), arguments.key))
     if reply.status == 300:
         return [sibling["dot"] for sibling in loads(reply.body)]
     dot = reply.headers.get("Kv-Dot")

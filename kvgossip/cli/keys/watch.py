@@ -106,12 +106,12 @@ def _note_other_types(arguments: argparse.Namespace) -> None:
 
 
 def _target(arguments: argparse.Namespace) -> str:
-    from kvgossip.cli.client.client import key_target
-    from kvgossip.cli.client.pages import parameter
+    from kvgossip.cli.client.client import raw
+    from kvgossip.client.asking.targets import FLAG, prefix_target, target_of
 
     if arguments.key is not None:
-        return f"{key_target(arguments.key, is_mv=arguments.mv)}?watch"
-    return f"/v1/{'mv' if arguments.mv else 'kv'}?watch&{parameter('prefix', arguments.prefix)}"
+        return target_of(key_kind(arguments), raw(arguments.key), {"watch": FLAG})
+    return prefix_target(key_kind(arguments), raw(arguments.prefix), {"watch": FLAG})
 
 
 def _print(event: "Event", output: str) -> None:

@@ -92,17 +92,13 @@ def write(
 
     Raises ``CommandError``.
     """
-    from urllib.parse import urlencode
-
     from kvgossip.cli.client.client import Client, key_target
     from kvgossip.cli.client.expiry import left_ms
 
     if ttl is None and given.expires_ms is not None:
         ttl = _seconds(left_ms(Client(arguments.url), given.expires_ms))
-    query = {"ttl": ttl} if ttl else {}
-    if copies is not None:
-        query |= {"copies": copies, "max-wait": f"{min(COPIES_WAIT_S, arguments.timeout / 2):g}"}
-    target = key_target(arguments.key, is_mv=arguments.mv) + (f"?{urlencode(query)}" if query else "")
+    wait = None if copies is None else f"{min(COPIES_WAIT_S, arguments.timeout / 2):g}"
+    target = key_target(key_kind(arguments), arguments.key, ttl=ttl, copies=copies, **{"max-wait": wait})
     reply = Client(arguments.url).request("PUT", target, body=given.body, headers=given.headers | headers)
     if reply.status not in (201, 202, 204):
         refusal = reply.refusal()

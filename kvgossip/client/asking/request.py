@@ -1,12 +1,13 @@
-"""A request to a node, and what it answers."""
+"""A request to a node, its response, and a call: a request together with what its response means."""
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from email.message import Message
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from kvgossip.client.errors import Refused, RequestError, refused
 
+T = TypeVar("T")
 PROBLEM_TYPE = "application/problem+json"
 QUICK_BYTES_MAX = 64 << 10
 _OF_ONE_KEY = ("/v1/kv/", "/v1/mv/", "/v1/set/", "/v1/map/", "/readyz")
@@ -121,6 +122,27 @@ class Reply(NamedTuple):
         except (ValueError, KeyError, RequestError):
             message = f"the node sent an unexpected response (HTTP status {self.status})"
         return refused(message, status=self.status, problem=self.problem)
+
+
+class Call(NamedTuple, Generic[T]):
+    request: Request
+    read: Callable[[Reply], T]
+    """Raises ``RequestError`` if the node refused it."""
+
+
+def number_call(request: Request, field: str) -> Call[int]:
+    """Return a call whose result is one integer field of the JSON response."""
+
+    def read(reply: Reply) -> int:
+        expect(reply, 200)
+        return int(reply.json()[field])
+
+    return Call(request, read)
+
+
+def expect(reply: Reply, *statuses: int) -> None:
+    if reply.status not in statuses:
+        raise reply.error()
 
 
 def describe_problem(problem: Mapping[str, object]) -> str:

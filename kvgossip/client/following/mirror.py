@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from kvgossip.client.arguments import read_prefix_text
 from kvgossip.client.asking.request import Request, describe_problem
+from kvgossip.client.asking.targets import read_prefix_text
 from kvgossip.client.entry import Change, Entry
 from kvgossip.client.errors import NoNode, NotAllowed, Unavailable
 

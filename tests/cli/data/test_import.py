@@ -139,17 +139,17 @@ def test_an_export_that_broke_off_is_no_whole_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The node is gone after the ``kv`` keys: they are more than is held back before anything is written."""
-    from kvgossip.cli.client import present
     from kvgossip.cli.terminal.exit_code import CommandError
+    from kvgossip.client import listings
 
-    read_items = present.read_items
+    items = listings.items
 
-    def fail(client: object, kind: str, *rest: object) -> Iterator[dict[str, object]]:
+    def fail(kind: str, *rest: object, **named: object) -> listings.Listing:
         if kind == "mv":
             raise CommandError("the node is gone", ExitCode.UNREACHABLE)
-        return read_items(client, kind, *rest)  # type: ignore[arg-type]
+        return items(kind, *rest, **named)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(present, "read_items", fail)
+    monkeypatch.setattr(listings, "items", fail)
     for number in range(4):
         served.put(f"/v1/kv/{number}", b"x" * (WRITE_BYTES // 2))
     assert main(["export", "--url", url(served)]) == ExitCode.UNREACHABLE

@@ -33,13 +33,13 @@ def served(monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
 @pytest.fixture
 def requests(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The target of every request that a command sends."""
-    sent, request = list[str](), Client.request
+    sent, ask = list[str](), Client._ask
 
-    def record(client, method, target, **more):
-        sent.append(target)
-        return request(client, method, target, **more)
+    def record(client, request):
+        sent.append(request.target)
+        return ask(client, request)
 
-    monkeypatch.setattr(Client, "request", record)
+    monkeypatch.setattr(Client, "_ask", record)
     return sent
 
 

@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from kvgossip.cli.client import pages
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.client import listings
 from tests.api.served import Served, memory_node, serving
 
 KEYS = ["a/1", "a/2", "a/b/1", "b", "b+ &=%\n", "c/ü"]
@@ -28,7 +28,7 @@ def filled() -> Iterator[Served]:
 
 @pytest.fixture
 def listed(filled: Served, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Listed:
-    monkeypatch.setattr(pages, "PAGE_MAX", 2)
+    monkeypatch.setattr(listings, "PAGE_MAX", 2)
 
     def run(*argv: str) -> str:
         capfd.readouterr()

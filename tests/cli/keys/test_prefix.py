@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
-from kvgossip.cli.client import pages
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.client import listings
 from tests.api.served import Served
 from tests.cli.terminal import on_terminal
 
@@ -20,7 +20,7 @@ VALUES = {"p/a": b"1\t2", "p/b": "ü\\n\n".encode(), "p/c": b"\xff", "q": b"othe
 @pytest.fixture
 def run(served: Served, monkeypatch: pytest.MonkeyPatch, capfd: Captured) -> Run:
     monkeypatch.setenv("KVGOSSIP_URL", f"http://127.0.0.1:{served.port}")
-    monkeypatch.setattr(pages, "PAGE_MAX", 2)
+    monkeypatch.setattr(listings, "PAGE_MAX", 2)
     for key, value in VALUES.items():
         served.put(f"/v1/kv/{key}", value)
     return lambda *argv: main(argv)

@@ -1,0 +1,70 @@
+"""Request targets: the path and the query for a key, a collection or a range of keys.
+
+Every command imports this module when it starts, so it must stay free of heavy imports.
+"""
+
+from collections.abc import Mapping
+from typing import TypeAlias
+from urllib.parse import quote
+
+FLAG = object()
+"""Stands for a query parameter that is sent without a value."""
+
+
+class RawText(bytes):
+    """A key, a prefix or a parameter as the command line received it. Only the node validates it.
+
+    The clients reject plain ``bytes`` as a key, because they return keys as strings.
+    """
+
+
+Text: TypeAlias = str | RawText
+
+
+def target_of(kind: str, key: Text, parameters: Mapping[str, object] | None = None) -> str:
+    """Return the target of a key, a set or a map. Raises ``TypeError`` or ``ValueError`` for a bad key."""
+    if not isinstance(key, RawText) and not key_text(key):
+        raise ValueError("a key must not be empty")
+    path = f"/v1/{kind}/{quote(key, safe='/')}"
+    query = query_of(parameters) if parameters else ""
+    return f"{path}?{query}" if query else path
+
+
+def prefix_target(kind: str, prefix: Text, parameters: Mapping[str, object] | None = None) -> str:
+    """Return the target of all keys that start with ``prefix``. Raises ``TypeError`` for a bad prefix."""
+    checked = prefix if isinstance(prefix, RawText) else read_prefix_text(prefix)
+    return f"/v1/{kind}?{query_of({'prefix': checked or None, **(parameters or {})})}".removesuffix("?")
+
+
+def query_of(parameters: Mapping[str, object]) -> str:
+    """None leaves a parameter out, so required ones must be validated first (see ``arguments``)."""
+    return "&".join(
+        name if value is FLAG else f"{name}={quote(value if type(value) is RawText else str(value), safe='')}"
+        for name, value in parameters.items()
+        if value is not None
+    )
+
+
+def key_text(key: object) -> str:
+    """Return a key, or the name of a set or map. Raises ``TypeError`` unless it is a string."""
+    if not isinstance(key, str):
+        raise TypeError(f"a key must be a string, not {type(key).__name__}")
+    return str.__str__(key)  # for a member of a (str, Enum) class, str() would be its name
+
+
+def prefix_text(prefix: object) -> str:
+    """Return a key prefix. Numbers and UUIDs mean ``str(prefix)``; only the empty string matches every key.
+
+    Raises ``TypeError`` for None, a bool, bytes or a container.
+    """
+    if isinstance(prefix, str):
+        return key_text(prefix)
+    ill_typed = bool | bytes | bytearray | memoryview | list | tuple | set | frozenset | dict
+    if prefix is None or isinstance(prefix, ill_typed):
+        raise TypeError(f'a prefix must be a string, not {type(prefix).__name__}; "" matches every key')
+    return str(prefix)
+
+
+def read_prefix_text(prefix: object) -> str:
+    """Return the prefix of a read, for which None means the same as leaving the argument out."""
+    return "" if prefix is None else prefix_text(prefix)
