@@ -28,7 +28,7 @@ from openfeature.flag_evaluation import FlagResolutionDetails, Reason
 from openfeature.provider import AbstractProvider, Metadata
 
 from kvgossip.client.client import Client
-from kvgossip.client.entry import Entry
+from kvgossip.client.entry import Change, Entry
 from kvgossip.client.errors import NotAllowed, RequestError
 from kvgossip.client.following.follower import Follower
 from kvgossip.client.following.reconnecting import Reconnecting
@@ -67,8 +67,8 @@ class _FlagFollower(Follower):
     def _decode(self, name: str, entry: Entry) -> _Flag:
         return _Flag(entry)
 
-    def _take(self, line: bytes) -> None:
-        super()._take(line)
+    def _apply(self, changes: list[Change]) -> None:
+        super()._apply(changes)
         if self._mirror.is_present and self._problem is None:
             self._on_state(self, None)
 

@@ -16,6 +16,7 @@ from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
 from kvgossip.client.following.async_follower import AsyncFollower
 from kvgossip.client.following.async_watching import watch
+from kvgossip.client.following.mirror import Mirror
 from kvgossip.client.settings import TIMEOUT_S, find_nodes
 
 T = TypeVar("T")
@@ -218,7 +219,7 @@ class AsyncClient:
         ``only_new`` skips the existing keys. If a key changes quickly, you may get only its latest value. A
         failure of the first request raises ``RequestError``. After that, the watch reconnects forever.
         """
-        return watch(self._asker, prefix, only_new=only_new)
+        return watch(self._asker, Mirror(prefix, only_new=only_new))
 
     def follow(
         self,

@@ -17,6 +17,7 @@ from kvgossip.client.collections import Counter, Map, Named, Set
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
 from kvgossip.client.following.follower import Follower
+from kvgossip.client.following.mirror import Mirror
 from kvgossip.client.following.watching import watch
 from kvgossip.client.settings import TIMEOUT_S, find_nodes
 
@@ -220,7 +221,7 @@ class Client:
         ``only_new`` skips the existing keys. If a key changes quickly, you may get only its latest value. A
         failure of the first request raises ``RequestError``. After that, the watch reconnects forever.
         """
-        return watch(self._asker, prefix, only_new=only_new)
+        return watch(self._asker, Mirror(prefix, only_new=only_new))
 
     def follow(
         self,

@@ -154,21 +154,10 @@ def test_a_change_during_which_a_process_forks_reaches_the_new_one(served):
                         os._exit(0 if is_told else 1)
             return changes
 
-        keys._mirror = MethodsOf(keys._mirror, take=take_and_fork)
+        keys._mirror.take = take_and_fork
         kv.set("torn/a", 1)
         until(lambda: child, "it has forked")
         assert os.waitpid(child, 0)[1] == 0
-
-
-class MethodsOf:
-    """An object with some methods replaced."""
-
-    def __init__(self, inner, **methods):
-        self.inner = inner
-        self.methods = methods
-
-    def __getattr__(self, name):
-        return self.methods.get(name) or getattr(self.inner, name)
 
 
 def test_a_new_process_follows_by_itself(served):

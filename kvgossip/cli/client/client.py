@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from kvgossip.cli.client.reply import Reply, command_error, exit_code_of
@@ -23,12 +23,12 @@ class Client:
     def __init__(self, url: str | Nodes) -> None:
         """Raises ``CommandError`` if a URL cannot be used."""
         self._nodes = url if isinstance(url, Nodes) else Nodes(url)
-        self._asker = Asker(self._nodes.turn, timeout_s=self._nodes.timeout_s, access=self._nodes.access)
+        self.asker = Asker(self._nodes.turn, timeout_s=self._nodes.timeout_s, access=self._nodes.access)
 
     @property
     def url(self) -> str:
         """The node that answered last, for messages."""
-        return self._asker.turn.first.shown
+        return self.asker.turn.first.shown
 
     def request(
         self, method: str, target: str, *, body: bytes | None = None, headers: dict[str, str] | None = None
@@ -67,26 +67,12 @@ class Client:
         """GET ``target``, and yield the lines of a 200 until the stream ends. Raises ``CommandError``."""
         return self._lines(Request("GET", target, headers=headers, is_streamed=True))
 
-    def watch(self, target: str) -> Iterator[bytes]:
-        """Like ``follow``, for a stream that a node starts at once: a frozen node is skipped quickly."""
-        return self._lines(Request("GET", target, is_streamed=True, is_answered_at_once=True))
-
-    @contextmanager
-    def rotating(self) -> Iterator[None]:
-        """After this block, the next request starts at another node than the block did."""
-        first = self._asker.turn.first
-        try:
-            yield
-        finally:
-            self._asker.turn.pass_over(first)
-
     def reload_credentials(self) -> None:
         """Read the token file and the CA file again. If the token is unreadable, the old one stays in use."""
         if self._nodes.read_access is not None:
             with suppress(RequestError):
-                access = self._nodes.read_access()
-                self._asker.close()
-                self._asker = Asker(self._nodes.turn, timeout_s=self._nodes.timeout_s, access=access)
+                self.asker.access = self._nodes.read_access()
+                self.asker.close()
 
     def download(self, target: str) -> Callable[[int], bytes]:
         """GET ``target``, and return what reads the body of its 200: that many bytes, fewer at the end only.
@@ -105,11 +91,11 @@ class Client:
         return read
 
     def close(self) -> None:
-        self._asker.close()
+        self.asker.close()
 
     def _ask(self, request: Request) -> Reply:
         try:
-            return Reply(*self._asker.ask(request))
+            return Reply(*self.asker.ask(request))
         except RequestError as error:
             is_final = isinstance(error, NotReached) and (request.is_harmless or not error.may_be_done)
             more = self._nodes.unasked() if is_final else ""

@@ -1,11 +1,9 @@
 """The endless stream of events behind ``kvgossip watch`` and ``kvgossip run``.
 
 Until the first event, an error ends the command, because it probably means a wrong setting. After that
-nothing does: the watch reconnects with exponential back-off, tries each URL in turn, and resumes from its
-last token, so that no change is missed.
+nothing does: the watch reconnects and resumes like that of the Python client (``client/following``).
 """
 
-import json
 import random
 import signal
 import sys
@@ -15,15 +13,18 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from threading import Lock, Thread
 from typing import NoReturn, Protocol
-from urllib.parse import quote
 
 from kvgossip.cli.client.client import Client
+from kvgossip.cli.client.reply import command_error
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.keys.held import Event
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
+from kvgossip.client.asking.request import Request
+from kvgossip.client.errors import NoNode, NotReached, RequestError
+from kvgossip.client.following.reconnecting import Interrupted, Reconnecting
+from kvgossip.client.following.subscription import Event, Subscription
+from kvgossip.client.following.watching import read_forever
 
-PAUSE_S_MAX = 5.0
 QUIET_S = 20.0
 """Failures this soon after a report count as the same outage: watches notice it at different times."""
 TOKEN_REJECTIONS_MAX = 2
@@ -141,63 +142,62 @@ def follow(
 
     Raises ``CommandError`` only before the first event.
     """
-    outage = outage or Outage()
-    token, pause_s, rejection_count, has_begun = "", 0.0, 0, False
-    while True:
-        needs_reset = has_begun and not token  # the node cannot tell what was deleted meanwhile
-        more = f"&token={quote(token)}" if token else "&only-new" if only_new and not has_begun else ""
-        try:
-            with client.rotating():
-                for event in _read_stream(client, f"{target}{more}"):
-                    if needs_reset:
-                        needs_reset = False
-                        yield {"event": "reset", "reason": "the watch has no token to resume from"}
-                    token = event.get("token", "" if event["event"] == "reset" else token)
-                    if event["event"] == "end":
-                        if event.get("reason") == "forbidden":
-                            raise CommandError(
-                                "the account no longer has permission to read these keys", status=403
-                            )
-                        break
-                    rejection_count, has_begun = 0, True
-                    if event["event"] in ("present", "mark"):
-                        pause_s = 0.0
-                        outage.end(target)
-                    yield event
-        except CommandError as error:
-            if more == "&only-new" and "only-new" in str(error):  # a node of 0.2.0
-                raise CommandError(
-                    "the node runs an older release that does not support --only-new; upgrade it, or omit the"
-                    " flag"
-                ) from None
-            if not has_begun:
-                raise
-            outage.report(target, error)
-            rejection_count += error.status in _REJECTS_TOKEN
-            if rejection_count >= TOKEN_REJECTIONS_MAX:
-                token = ""
-            client.reload_credentials()
-        pause_s = min(2 * pause_s + 0.1, PAUSE_S_MAX)
-        time.sleep(pause_s * random.uniform(0.5, 1.0))  # so that clients do not all return at once
-
-
-def _read_stream(client: Client, target: str) -> Iterator[Event]:
-    """The events of one connection, which a node closes with an ``end``. Raises ``CommandError``."""
-    for line in client.watch(target):
-        try:
-            event = json.loads(line)
-        except (ValueError, RecursionError):
-            event = None
-        if not _is_event(event):
-            raise CommandError(f"{client.url}: the response is not a stream of watch events; check --url")
-        yield event
-    raise CommandError(f"{client.url}: the connection was closed", ExitCode.UNREACHABLE)
-
-
-def _is_event(event: object) -> bool:
-    return (
-        isinstance(event, dict)
-        and isinstance(event.get("event"), str)
-        and isinstance(event.get("token", ""), str)
-        and (event["event"] not in _KEY_EVENTS or isinstance(event.get("key"), str))
+    outage, events, reconnecting = (
+        outage or Outage(),
+        _Events(target, only_new),
+        Reconnecting(client.asker.turn),
     )
+    for step in read_forever(client.asker, events, reconnecting):
+        if isinstance(step, list):
+            if step[-1]["event"] in ("present", "mark"):
+                outage.end(target)
+            yield from step
+        elif isinstance(step, Interrupted):
+            error = step.error
+            if not events.has_ended:
+                error = error or NotReached(f"{client.url}: the connection was closed")
+            if error is not None:
+                if not events.event_count:
+                    raise _explain(client, error, only_new=only_new)
+                outage.report(target, _explain(client, error))
+                client.reload_credentials()
+            jitter = random.uniform(0.5, 1.0)  # so that clients do not all return at once
+            time.sleep(reconnecting.pause_s(events, error) * jitter)
+
+
+class _Events(Subscription[Event]):
+    """The events as a node sends them, and a ``reset`` if the watch has to start over without a token."""
+
+    def __init__(self, target: str, only_new: bool) -> None:
+        super().__init__(f"{target}&only-new" if only_new else target)
+        self._later_target = target
+        self._needs_reset = False
+        self._rejection_count = 0
+
+    def request(self) -> Request:
+        self._needs_reset = self.event_count > 0 and not self.token  # no node can tell what was deleted
+        return super().request()
+
+    def should_drop_token(self, error: RequestError) -> bool:
+        self._rejection_count += getattr(error, "status", 0) in _REJECTS_TOKEN
+        return self._rejection_count >= TOKEN_REJECTIONS_MAX
+
+    def _items_of(self, event: Event) -> list[Event]:
+        kind = event["event"]
+        texts = (kind, event.get("token", ""), event["key"] if kind in _KEY_EVENTS else "")
+        if not all(isinstance(text, str) for text in texts):
+            raise TypeError
+        if kind == "end":
+            return []
+        resets = [{"event": "reset", "reason": "the watch has no token to resume from"}] * self._needs_reset
+        self.target, self._needs_reset, self._rejection_count = self._later_target, False, 0
+        return [*resets, event]
+
+
+def _explain(client: Client, error: RequestError, *, only_new: bool = False) -> CommandError:
+    if isinstance(error, NoNode) and error.status == 200:
+        return CommandError(f"{client.url}: the response is not a stream of watch events; check --url")
+    if only_new and "only-new" in str(error):  # a node of 0.2.0
+        advice = "upgrade it, or omit the flag"
+        return CommandError(f"the node runs an older release that does not support --only-new; {advice}")
+    return command_error(error)

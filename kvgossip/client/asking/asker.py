@@ -64,7 +64,8 @@ class Asker:
     def __init__(self, turn: Turn, *, timeout_s: float, access: Access) -> None:
         self.turn = turn
         self.timeout_s = timeout_s
-        self._access = access
+        self.access = access
+        """Used for new connections. After replacing it, ``close`` the idle ones."""
         self._pid = os.getpid()
         self._idle: dict[NodeUrl, list[Connection]] = {}
 
@@ -98,17 +99,17 @@ class Asker:
         if reply.stream is None:
             self._put_back(connection)
         try:
-            check_is_node(attempt.url, self._access, attempt.request, reply)
+            check_is_node(attempt.url, self.access, attempt.request, reply)
         except RequestError:
             if reply.stream is not None:
                 connection.close()
             raise
         if reply.stream is None:
             return reply
-        return reply._replace(stream=Stream(connection, reply.stream, self._access))
+        return reply._replace(stream=Stream(connection, reply.stream, self.access))
 
     def _take(self, url: NodeUrl) -> Connection:
-        return _pop(self._own_connections().get(url, [])) or Connection(url, self.timeout_s, self._access)
+        return _pop(self._own_connections().get(url, [])) or Connection(url, self.timeout_s, self.access)
 
     def _put_back(self, connection: Connection) -> None:
         idle = self._own_connections().setdefault(connection.url, [])

@@ -8,9 +8,9 @@ from math import inf
 from typing import Any, Self
 
 from kvgossip.client.asking.async_asker import AsyncAsker
-from kvgossip.client.errors import RequestError
+from kvgossip.client.following.async_watching import read_forever
 from kvgossip.client.following.live_copy import LiveCopy
-from kvgossip.client.following.reconnecting import Reconnecting
+from kvgossip.client.following.reconnecting import Interrupted, Reconnecting
 from kvgossip.client.process import abandon
 
 
@@ -86,23 +86,16 @@ class AsyncFollower(LiveCopy):
 
     async def _read(self, is_ready: asyncio.Event) -> None:
         reconnecting = Reconnecting(self._asker.turn)
-        while True:
-            broken = None
-            try:
-                reply = await self._asker.ask(self._mirror.request())
-                if reply.stream is None:
-                    raise reply.error()
-                reconnecting.connected()
-                async for line in reply.stream:
-                    self._take(line)
-                    if self._mirror.is_present:
-                        is_ready.set()
-            except RequestError as error:
-                broken = error
-            pause_s = self._interrupted(reconnecting, broken)
-            if self._is_misconfigured:
-                is_ready.set()
-            await asyncio.sleep(pause_s)
+        async for step in read_forever(self._asker, self._mirror, reconnecting):
+            if isinstance(step, list):
+                self._apply(step)
+                if self._mirror.is_present:
+                    is_ready.set()
+            elif isinstance(step, Interrupted):
+                pause_s = self._interrupted(reconnecting, step.error)
+                if self._is_misconfigured:
+                    is_ready.set()
+                await asyncio.sleep(pause_s)
 
 
 def _has_running_loop() -> bool:

@@ -19,9 +19,9 @@ from weakref import WeakValueDictionary
 
 from kvgossip.client.asking.asker import Asker, Stream
 from kvgossip.client.durations import Duration, seconds_or_forever
-from kvgossip.client.errors import RequestError
 from kvgossip.client.following.live_copy import LiveCopy
-from kvgossip.client.following.reconnecting import Reconnecting
+from kvgossip.client.following.reconnecting import Connected, Interrupted, Reconnecting
+from kvgossip.client.following.watching import read_forever
 from kvgossip.client.process import abandon, call_after_fork, is_uwsgi_loader
 
 CLOSE_S = 1.0
@@ -167,32 +167,21 @@ class Follower(LiveCopy):
         """The thread, which alone changes and saves the copy."""
         reader.thread_id = _thread.get_ident()
         reconnecting = Reconnecting(self._asker.turn)
+        steps, step = read_forever(self._asker, self._mirror, reconnecting), None
         while reader.is_wanted:
-            broken = None
-            try:
-                self._read_stream(reader, reconnecting)
-            except RequestError as error:
-                broken = error
-            if reader.is_wanted:
-                _poll(lambda: not reader.is_wanted, self._interrupted(reconnecting, broken), PAUSE_POLL_S)
+            match step := next(steps):
+                case Connected(stream):
+                    reader.stream = stream
+                case list(changes):  # even after ``close``: the token that is saved already covers them
+                    self._apply(changes)
+                case Interrupted(error) if reader.is_wanted:
+                    _poll(lambda: not reader.is_wanted, self._interrupted(reconnecting, error), PAUSE_POLL_S)
+        if isinstance(step, Connected):  # ``close`` came before the first line
+            step.stream.close()
+        steps.close()
         if reader.pid == os.getpid():
             self._save()
         reader.has_stopped = True
-
-    def _read_stream(self, reader: _Reader, reconnecting: Reconnecting) -> None:
-        """Raises ``RequestError``."""
-        reply = self._asker.ask(self._mirror.request())
-        if reply.stream is None:
-            raise reply.error()
-        reader.stream = stream = reply.stream
-        if not reader.is_wanted:  # ``close`` came before the stream
-            stream.close()
-            return
-        reconnecting.connected()
-        for line in stream:
-            if not reader.is_wanted:
-                return
-            self._take(line)
 
 
 _FOLLOWERS: "WeakValueDictionary[int, Follower]" = WeakValueDictionary()

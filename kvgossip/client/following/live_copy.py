@@ -9,7 +9,7 @@ from math import inf
 from typing import Any, ClassVar
 
 from kvgossip.client.asking.turn import Turn
-from kvgossip.client.entry import Entry
+from kvgossip.client.entry import Change, Entry
 from kvgossip.client.errors import NoNode, NotReached, RequestError, Unavailable
 from kvgossip.client.following.mirror import Mirror
 from kvgossip.client.following.reconnecting import Reconnecting
@@ -107,12 +107,8 @@ class LiveCopy(Mapping[str, Any]):
 
     # -- what the stream says
 
-    def _take(self, line: bytes) -> None:
-        """Raises ``RequestError`` if the stream ends with an error."""
-        event_count = self._mirror.event_count
-        changes = self._mirror.take(line)
-        if self._mirror.event_count == event_count:
-            return
+    def _apply(self, changes: list[Change]) -> None:
+        """Apply the changes of one event. Even an event without any confirms that the copy is current."""
         self._problem = None
         for key, entry in changes:
             self._change(key.removeprefix(self._mirror.prefix), entry)
@@ -147,7 +143,8 @@ class LiveCopy(Mapping[str, Any]):
     def _begin_anew(self) -> None:
         """Ask for everything again: whoever took the last line may have stopped in the middle of it."""
         prefix, self._problem = self._mirror.prefix, None
-        self._mirror = Mirror(prefix, dict.fromkeys([prefix + name for name in self._values], ""))
+        self._mirror = Mirror(prefix)
+        self._mirror.etags = {prefix + name: "" for name in self._values}
 
     def _end_expired(self) -> None:
         """While no node answers, values expire by the clock of this machine."""

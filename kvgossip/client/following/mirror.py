@@ -3,80 +3,65 @@
 A node may begin anew (``reset``), for example because the client was away for long. Then it shows everything
 again. The mirror knows which versions it has shown, so only what differs is a change, and what is not shown
 again has been deleted.
-
-It does no I/O. Whoever reads the stream gives it the lines, and asks for the next request when a stream ends.
 """
 
-import json
-from dataclasses import dataclass, field
-from typing import Any
-from urllib.parse import quote
+import logging
 
 from kvgossip.client.asking.request import Request, describe_problem
-from kvgossip.client.asking.targets import read_prefix_text
+from kvgossip.client.asking.targets import FLAG, prefix_target, read_prefix_text
 from kvgossip.client.entry import Change, Entry
-from kvgossip.client.errors import NoNode, NotAllowed, Unavailable
+from kvgossip.client.errors import RequestError, Unavailable
+from kvgossip.client.following.subscription import Event, Subscription
+
+_log = logging.getLogger("kvgossip.client")
 
 
-@dataclass(slots=True)
-class Mirror:
-    prefix: str
-    etags: dict[str, str] = field(default_factory=dict)
-    """The version of each key that was told last."""
-    token: str = ""
-    """Where a node goes on."""
-    is_present: bool = False
-    """Whether everything has come that the first node held."""
-    event_count: int = 0
-    """How many events have come, other than the end of a stream."""
-    _again: set[str] | None = None
-    """The keys that were shown since a node began anew; None if all of ``etags`` are so."""
-
-    def __post_init__(self) -> None:
-        self.prefix = read_prefix_text(self.prefix)
+class Mirror(Subscription[Change]):
+    def __init__(self, prefix: str, *, only_new: bool = False, token: str = "") -> None:
+        """With ``only_new``, the keys that the first node holds are remembered, but are not changes."""
+        self.prefix = read_prefix_text(prefix)
+        super().__init__(prefix_target("kv", self.prefix, {"watch": FLAG}), token)
+        self.etags: dict[str, str] = {}
+        """The version of each key that was told last."""
+        self.is_present = False
+        """Whether everything has come that the first node held."""
+        self._only_new = only_new
+        self._again: set[str] | None = None
+        """The keys that were shown since a node began anew; None if all of ``etags`` are so."""
 
     def request(self) -> Request:
-        """The next stream. Without a token it shows everything."""
         if not self.token:
             self._again = set()
-        query = f"prefix={quote(self.prefix, safe='')}&" if self.prefix else ""
-        token = f"&token={quote(self.token)}" if self.token else ""
-        target = f"/v1/kv?{query}watch{token}"
-        return Request("GET", target, is_streamed=True, is_answered_at_once=True, must_be_from_node=True)
+        return super().request()._replace(must_be_from_node=True)
 
     def take(self, line: bytes) -> list[Change]:
-        """What a line of the stream changes.
-
-        Raises ``RequestError`` if the stream ends with an error, or the line is no event.
-        """
         if not line.endswith(b"\n"):
             return []  # a connection broke in the middle, and a proxy has hidden that
-        try:
-            return self._take_event(json.loads(line))
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
-            raise NoNode("the server is not a kvgossip node; correct the URL", status=200) from None
+        is_skipped = self._only_new and not self.is_present
+        changes = super().take(line)
+        return [] if is_skipped else changes
 
-    def _take_event(self, event: dict[str, Any]) -> list[Change]:
+    def should_drop_token(self, error: RequestError) -> bool:
+        """Whether a node cannot use the token, or it is too long for a node or a proxy."""
+        return getattr(error, "problem", "") == "bad-token" or getattr(error, "status", 0) in (414, 431)
+
+    def log_outage(self, error: RequestError) -> None:
+        _log.warning("the watch of %r was interrupted and keeps retrying: %s", self.prefix, error)
+
+    def _items_of(self, event: Event) -> list[Change]:
         kind = event["event"]
-        if kind == "end":
-            if event.get("reason") == "forbidden":
-                raise NotAllowed("the account no longer has permission to read these keys", status=403)
-            if "problem" in event:
-                raise Unavailable(describe_problem(event["problem"]), status=503)
-            return []
-        changes = []
+        if kind == "end" and "problem" in event:
+            raise Unavailable(describe_problem(event["problem"]), status=503)
         if kind == "reset":
             self._again = set()
         elif kind == "present":
             self.is_present = True
-            changes = self._drop_unseen()
-        elif kind != "mark":
-            changes = self._change(event["key"], event if kind == "put" else None)
-        self.token = str(event.get("token", "" if kind == "reset" else self.token))
-        self.event_count += 1
-        return changes
+            return self._drop_unseen()
+        elif kind not in ("mark", "end"):
+            return self._change(event["key"], event if kind == "put" else None)
+        return []
 
-    def _change(self, key: str, event: dict[str, Any] | None) -> list[Change]:
+    def _change(self, key: str, event: Event | None) -> list[Change]:
         if event is None:
             return [Change(key, None)] if self.etags.pop(key, None) is not None else []
         if self._again is not None:

@@ -1,14 +1,25 @@
 """When and where a watch reconnects. It never gives up, and it logs each outage once."""
 
-import logging
+from typing import Any, NamedTuple
 
 from kvgossip.client.asking.turn import Turn
-from kvgossip.client.errors import RequestError
-from kvgossip.client.following.mirror import Mirror
+from kvgossip.client.errors import Refused, RequestError
+from kvgossip.client.following.subscription import Subscription
 from kvgossip.client.nodes.node_url import NodeUrl
 
 PAUSE_S_MAX = 5.0
-_log = logging.getLogger("kvgossip.client")
+
+
+class Connected(NamedTuple):
+    """A node has accepted the watch. A reader that stops now must close the stream."""
+
+    stream: Any
+
+
+class Interrupted(NamedTuple):
+    """A stream has ended, or it could not be opened."""
+
+    error: RequestError | None
 
 
 class Reconnecting:
@@ -27,30 +38,21 @@ class Reconnecting:
     def connected(self) -> None:
         self.has_worked, self._source = True, self._turn.first
 
-    def pause_s(self, mirror: Mirror, error: RequestError | None) -> float:
+    def pause_s(self, subscription: Subscription[Any], error: RequestError | None) -> float:
         """Prepare the next request after a stream has ended or failed, and return the pause before it."""
         source, self._source = self._source, None
-        has_progressed, self._events = mirror.event_count != self._events, mirror.event_count
+        has_progressed, self._events = subscription.event_count != self._events, subscription.event_count
         if has_progressed:
             self._pause_s, self._has_warned = 0.0, False
-        if error is not None and mirror.token and _rejects_token(error):
-            mirror.token = ""
+        if error is not None and subscription.token and subscription.should_drop_token(error):
+            subscription.token = ""
             return 0.0
         if source is None and error is not None and self.has_worked and not self._has_warned:
             self._has_warned = True
-            _log.warning("the watch of %r was interrupted and keeps retrying: %s", mirror.prefix, error)
-        if source is not None and (error is not None or not has_progressed):
+            subscription.log_outage(error)
+        if source is not None and (error is not None or subscription.has_ended or not has_progressed):
             self._turn.pass_over(source)
-        elif source is None and _status_of(error) in (403, 429):  # failover takes these for final
+        elif source is None and isinstance(error, Refused):  # failover takes a refusal for final
             self._turn.pass_over(self._turn.first)
         self._pause_s = min(2 * self._pause_s + 0.1, PAUSE_S_MAX)
         return self._pause_s
-
-
-def _rejects_token(error: RequestError) -> bool:
-    """Whether a node cannot use the token, or it is too long for a node or a proxy."""
-    return getattr(error, "problem", "") == "bad-token" or _status_of(error) in (414, 431)
-
-
-def _status_of(error: RequestError | None) -> int:
-    return getattr(error, "status", 0)

@@ -1,34 +1,53 @@
 # Generated from async_watching.py by scripts/generate_sync.py.
 # Do not edit: change the source, and run `make generate`.
-"""The changes of some keys, without an end: a node that stops or breaks off is followed by the next one."""
+"""The reconnect loop of every watch: when a stream ends or breaks, the next one resumes it on any node."""
 
 import time
 from collections.abc import Generator
+from typing import TypeVar
 
 from kvgossip.client.asking.asker import Asker
-from kvgossip.client.entry import Change
 from kvgossip.client.errors import RequestError
-from kvgossip.client.following.mirror import Mirror
-from kvgossip.client.following.reconnecting import Reconnecting
+from kvgossip.client.following.reconnecting import Connected, Interrupted, Reconnecting
+from kvgossip.client.following.subscription import Subscription
+
+T = TypeVar("T")
 
 
-def watch(asker: Asker, prefix: str, *, only_new: bool) -> Generator[Change, None, None]:
-    """Raises ``RequestError`` if the first request fails. After that it retries for ever."""
-    mirror, reconnecting = Mirror(prefix), Reconnecting(asker.turn)
+def read_forever(
+    asker: Asker, subscription: Subscription[T], reconnecting: Reconnecting
+) -> Generator[Connected | list[T] | Interrupted, None, None]:
+    """For one stream after another, yield ``Connected``, the items of each event, and ``Interrupted``.
+
+    After ``Interrupted``, the caller either gives up or waits for ``reconnecting.pause_s``.
+    """
     while True:
         broken = None
         try:
-            reply = asker.ask(mirror.request())
+            reply = asker.ask(subscription.request())
             if reply.stream is None:
                 raise reply.error()
             reconnecting.connected()
+            yield Connected(reply.stream)
             for line in reply.stream:
-                is_new = mirror.is_present or not only_new
-                for change in mirror.take(line):
-                    if is_new:
-                        yield change
+                event_count = subscription.event_count
+                items = subscription.take(line)
+                if subscription.has_ended:
+                    break
+                if subscription.event_count != event_count:
+                    yield items
         except RequestError as error:
-            if not reconnecting.has_worked:
-                raise
             broken = error
-        time.sleep(reconnecting.pause_s(mirror, broken))
+        yield Interrupted(broken)
+
+
+def watch(asker: Asker, subscription: Subscription[T]) -> Generator[T, None, None]:
+    """Yield the items. Raises ``RequestError`` if the first request fails, and retries forever after that."""
+    reconnecting = Reconnecting(asker.turn)
+    for step in read_forever(asker, subscription, reconnecting):
+        if isinstance(step, list):
+            yield from step
+        elif isinstance(step, Interrupted):
+            if step.error is not None and not reconnecting.has_worked:
+                raise step.error
+            time.sleep(reconnecting.pause_s(subscription, step.error))

@@ -18,6 +18,7 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.keys import following
 from kvgossip.cli.keys.following import follow
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.client.following import reconnecting
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
 Captured = pytest.CaptureFixture[str]
@@ -87,7 +88,7 @@ def kinds(client: Client, count: int, *, only_new: bool = False) -> list[str]:
 
 @pytest.fixture(autouse=True)
 def without_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(following, "PAUSE_S_MAX", 0.0)
+    monkeypatch.setattr(reconnecting, "PAUSE_S_MAX", 0.0)
 
 
 def test_only_the_first_stream_leaves_out_what_is_there(capsys: Captured) -> None:

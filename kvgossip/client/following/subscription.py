@@ -1,0 +1,60 @@
+"""The client side of the watch protocol: the request that resumes a watch, and the events of its streams.
+
+It does no I/O. ``watching.read_forever`` sends the requests, and passes it the lines of each stream.
+"""
+
+import json
+from abc import ABC, abstractmethod
+from typing import Any, Generic, TypeVar
+from urllib.parse import quote
+
+from kvgossip.client.asking.request import Request
+from kvgossip.client.errors import NoNode, NotAllowed, RequestError
+
+T = TypeVar("T")
+Event = dict[str, Any]
+
+
+class Subscription(ABC, Generic[T]):
+    """One watch, across all its connections. A subclass turns its events into items of type ``T``."""
+
+    def __init__(self, target: str, token: str = "") -> None:
+        self.target = target
+        self.token = token
+        """Where a node resumes the watch. Without a token, it sends everything."""
+        self.event_count = 0
+        """How many events have arrived, not counting ``end``."""
+        self.has_ended = False
+        """Whether the node has closed the current stream with an ``end`` event."""
+
+    def request(self) -> Request:
+        """Return the request for the next stream."""
+        self.has_ended = False
+        target = f"{self.target}&token={quote(self.token)}" if self.token else self.target
+        return Request("GET", target, is_streamed=True, is_answered_at_once=True)
+
+    def take(self, line: bytes) -> list[T]:
+        """Return the items of a line. Raises ``RequestError`` if it reports an error or is not an event."""
+        try:
+            event = json.loads(line)
+            kind, items = event["event"], self._items_of(event)
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            raise NoNode("the server is not a kvgossip node; correct the URL", status=200) from None
+        self.token = str(event.get("token", "" if kind == "reset" else self.token))
+        self.has_ended = kind == "end"
+        if not self.has_ended:
+            self.event_count += 1
+        elif event.get("reason") == "forbidden":
+            raise NotAllowed("the account no longer has permission to read these keys", status=403)
+        return items
+
+    @abstractmethod
+    def should_drop_token(self, error: RequestError) -> bool:
+        """Whether a request that carried the token and failed with ``error`` is repeated without it."""
+
+    def log_outage(self, error: RequestError) -> None:
+        """Called once for each outage of a watch that has worked before."""
+
+    @abstractmethod
+    def _items_of(self, event: Event) -> list[T]:
+        """For a malformed event, raise the built-in error that reading it causes, such as ``KeyError``."""
