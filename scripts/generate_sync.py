@@ -4,7 +4,8 @@
     python scripts/generate_sync.py --check    # part of ``make gate``
 
 The translation is textual, so it also covers the examples in docstrings. Ruff then sorts the imports and
-formats the result. Connections and followers are written by hand, because threads and tasks really differ.
+formats the result. Connections, followers and the operators of collections really differ, so they are
+written by hand.
 """
 
 import argparse
@@ -26,14 +27,19 @@ SOURCES: dict[str, dict[str, str]] = {
         "        Enter it with ``async with``, which starts the updates.\n\n": "",
         'await kv.maps["site"].set("theme", "dark")': 'kv.maps["site"]["theme"] = "dark"',
     },
+    "kvgossip/client/async_handles.py": {
+        "Iterable[Any] | AsyncIterable[Any]": "Iterable[Any]",
+        "[item async for item in operand] if isinstance(operand, AsyncIterable) else operand": "operand",
+    },
     "kvgossip/client/following/async_watching.py": {},
 }
 """Each source, with the passages whose synchronous version does not follow from ``RULES``."""
 
 RULES = {
     r"\bAsyncGenerator\[(.+), None\]": r"Generator[\1, None, None]",
+    r"\bAwaitable\[(\w+)\]": r"\1",
     r"\bAsync(?=[A-Z])|\basync_|\basync |\bawait ": "",
-    r"\b__a(enter|exit)__\b": r"__\1__",
+    r"\b__a(enter|exit|iter)__\b": r"__\1__",
     r"\bimport asyncio\b": "import time",
     r"\basyncio\.sleep\b": "time.sleep",
 }

@@ -11,6 +11,7 @@ from kvgossip.client.asking.request import Call
 from kvgossip.client.asking.session import Session
 from kvgossip.client.asking.targets import FLAG
 from kvgossip.client.async_collections import AsyncCounter, AsyncMap, AsyncNamed, AsyncSet
+from kvgossip.client.async_handles import iterate
 from kvgossip.client.batch import AsyncBatch
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
@@ -185,11 +186,11 @@ class AsyncClient:
 
     def list(self, prefix: str = "") -> AsyncIterator[str]:
         """Iterate over the keys that start with ``prefix``, in sorted order, fetching a page at a time."""
-        return self._list(listings.keys("kv", prefix))
+        return iterate(self._do, listings.keys("kv", prefix))
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        async for item in self._list(listings.items("kv", prefix, values=FLAG)):
+        async for item in iterate(self._do, listings.items("kv", prefix, values=FLAG)):
             yield item["key"], Entry.of_json(item["key"], item).value
 
     async def count(self, prefix: str = "") -> int:
@@ -279,11 +280,6 @@ class AsyncClient:
         asker = self._asker
         return call.read(await asker.go_through(self._session.ask(asker.turn, call.request, asker.timeout_s)))
 
-    async def _list(self, listing: listings.Listing) -> AsyncIterator[Any]:
-        for page in listing:
-            for item in await self._do(page):
-                yield item
-
 
 class AsyncMv:
     """Access to multi-value registers (``mv`` keys), which keep concurrent writes as siblings.
@@ -348,10 +344,10 @@ class AsyncMv:
 
     def list(self, prefix: str = "") -> AsyncIterator[str]:
         """Iterate over the ``mv`` keys that start with ``prefix``, in order."""
-        return self._client._list(listings.keys("mv", prefix))
+        return iterate(self._client._do, listings.keys("mv", prefix))
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        async for item in self._client._list(listings.items("mv", prefix, values=FLAG)):
+        async for item in iterate(self._client._do, listings.items("mv", prefix, values=FLAG)):
             key = item["key"]
             yield key, await self.get(key) if "problem" in item else calls.siblings_of(item)

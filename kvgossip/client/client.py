@@ -19,6 +19,7 @@ from kvgossip.client.entry import Change, Entry, Siblings, Written
 from kvgossip.client.following.follower import Follower
 from kvgossip.client.following.mirror import Mirror
 from kvgossip.client.following.watching import watch
+from kvgossip.client.handles import iterate
 from kvgossip.client.settings import TIMEOUT_S, find_nodes
 
 T = TypeVar("T")
@@ -187,11 +188,11 @@ class Client:
 
     def list(self, prefix: str = "") -> Iterator[str]:
         """Iterate over the keys that start with ``prefix``, in sorted order, fetching a page at a time."""
-        return self._list(listings.keys("kv", prefix))
+        return iterate(self._do, listings.keys("kv", prefix))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        for item in self._list(listings.items("kv", prefix, values=FLAG)):
+        for item in iterate(self._do, listings.items("kv", prefix, values=FLAG)):
             yield item["key"], Entry.of_json(item["key"], item).value
 
     def count(self, prefix: str = "") -> int:
@@ -279,10 +280,6 @@ class Client:
         asker = self._asker
         return call.read(asker.go_through(self._session.ask(asker.turn, call.request, asker.timeout_s)))
 
-    def _list(self, listing: listings.Listing) -> Iterator[Any]:
-        for page in listing:
-            yield from self._do(page)
-
 
 class Mv:
     """Access to multi-value registers (``mv`` keys), which keep concurrent writes as siblings.
@@ -347,10 +344,10 @@ class Mv:
 
     def list(self, prefix: str = "") -> Iterator[str]:
         """Iterate over the ``mv`` keys that start with ``prefix``, in order."""
-        return self._client._list(listings.keys("mv", prefix))
+        return iterate(self._client._do, listings.keys("mv", prefix))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        for item in self._client._list(listings.items("mv", prefix, values=FLAG)):
+        for item in iterate(self._client._do, listings.items("mv", prefix, values=FLAG)):
             key = item["key"]
             yield key, self.get(key) if "problem" in item else calls.siblings_of(item)

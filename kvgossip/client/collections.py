@@ -17,36 +17,16 @@ from typing import Any, Self, TypeVar
 
 from kvgossip.client import element_calls, listings, procedures
 from kvgossip.client.arguments import field_text
-from kvgossip.client.asking.request import Call
 from kvgossip.client.durations import Duration
-from kvgossip.client.procedures import MISSING, joined, run, send_all
+from kvgossip.client.handles import CounterHandle, Do, MapHandle, SetHandle, iterate, run
+from kvgossip.client.procedures import MISSING
 from kvgossip.client.views import MapItems, MapValues
 
-Do = Callable[[Call[Any]], Any]
-"""Sends a call to a node, and returns its result."""
 Of = TypeVar("Of", "Set", "Map")
 
 
-class Counter:
+class Counter(CounterHandle):
     """A handle to a counter CRDT. Concurrent increments on different nodes all count."""
-
-    def __init__(self, do: Do, key: str) -> None:
-        self._do = do
-        self.key = key
-
-    def add(self, amount: int = 1, *, ttl: Duration | None = None, name: str | None = None) -> int:
-        """Increment the counter by ``amount``, which may be negative, and return the node's new value.
-
-        ``ttl`` applies only if this call creates the counter. ``name`` is an idempotency key: a node applies
-        an increment with the same name only once, so it is safe to retry.
-        """
-        added: int = self._do(element_calls.add("kv", self.key, amount, ttl=ttl, name=name))
-        return added
-
-    def get(self) -> int:
-        """Return the value, or 0 if the key is missing. Raises ``Conflict`` if it is not an integer."""
-        number: int = self._do(element_calls.get_number(self.key))
-        return number
 
     def __int__(self) -> int:
         return self.get()
@@ -63,23 +43,15 @@ class Counter:
         return f"<counter {self.key!r}>"
 
 
-class Set(MutableSet[str]):
+class Set(SetHandle, MutableSet[str]):
     """A handle to a replicated set of strings. If an add and a remove are concurrent, the add wins.
 
     ``in`` and the methods that change the set convert numbers and UTF-8 bytes to strings. Comparisons, and
     the methods and operators that return a new set, behave as on ``set(self)`` and return a built-in set.
     """
 
-    def __init__(self, do: Do, name: str) -> None:
-        self._do = do
-        self.name = name
-
     def __contains__(self, member: object) -> bool:
         return run(self._do, procedures.has_member(self.name, member))
-
-    def __iter__(self) -> Iterator[str]:
-        """Iterate over the members in order, a page at a time."""
-        return _all(self._do, listings.elements("set", self.name))
 
     def __len__(self) -> int:
         count: int = self._do(element_calls.number("set", self.name, "count"))
@@ -105,38 +77,6 @@ class Set(MutableSet[str]):
         """Remove a member. Raises ``KeyError`` if it is not present."""
         run(self._do, procedures.remove_member(self.name, value))
 
-    def pop(self) -> str:
-        """Remove and return the first member. Raises ``KeyError`` if the set is empty."""
-        return run(self._do, procedures.pop_member(self.name))
-
-    def update(self, members: Iterable[str] = (), *others: Iterable[str], ttl: Duration | None = None) -> int:
-        """Add the members of all iterables, each with the TTL ``ttl``, and return how many were new."""
-        return run(self._do, send_all(element_calls.add_members(self.name, joined([members, *others]), ttl)))
-
-    def difference_update(self, members: Iterable[str] = (), *others: Iterable[str]) -> int:
-        """Remove the members of all iterables, and return how many were present."""
-        return run(self._do, send_all(element_calls.remove_members(self.name, joined([members, *others]))))
-
-    def intersection_update(self, *others: Iterable[str]) -> int:
-        """Keep only the members that are in every iterable, and return how many were removed."""
-        return run(self._do, procedures.keep_members(self.name, others))
-
-    def symmetric_difference_update(self, other: Iterable[str]) -> None:
-        """Remove the members of ``other`` that are present, and add the rest."""
-        run(self._do, procedures.toggle_members(self.name, other))
-
-    def replace(self, members: Iterable[str]) -> None:
-        """Add these members, then remove all others. Readers may briefly see both old and new members."""
-        run(self._do, procedures.replace_members(self.name, members))
-
-    def clear(self) -> None:
-        """Remove all members."""
-        self._do(element_calls.clear("set", self.name))
-
-    def touch(self, ttl: Duration | None) -> bool:
-        """Set the TTL of the whole set, or clear it with None. Return False if the set is empty."""
-        return bool(self._do(element_calls.touch("set", self.name, ttl)))
-
     def __ior__(self, other: Iterable[Any]) -> Self:  # type: ignore[misc]
         self.update(iter(other))
         return self
@@ -155,40 +95,9 @@ class Set(MutableSet[str]):
 
     # -- new sets and comparisons
 
-    def copy(self) -> set[str]:
-        """Return the members as a built-in set."""
-        return run(self._do, procedures.members(self.name))
-
-    def union(self, *others: Iterable[Any]) -> set[Any]:
-        """Return the values that are in this set or in any of the iterables."""
-        return self.copy().union(*others)
-
-    def intersection(self, *others: Iterable[Any]) -> set[str]:
-        """Return the members that are also in every iterable."""
-        if not others:
-            return self.copy()
-        return run(self._do, procedures.common(self.name, set(others[0]).intersection(*others[1:])))
-
-    def difference(self, *others: Iterable[Any]) -> set[str]:
-        """Return the members that are in none of the iterables."""
-        return self.copy().difference(*others)
-
-    def symmetric_difference(self, other: Iterable[Any]) -> set[Any]:
-        """Return the values that are in this set or in ``other``, but not in both."""
-        return self.copy().symmetric_difference(other)
-
     def issubset(self, other: Iterable[Any]) -> bool:
         """Return whether every member is in ``other``."""
         return set(other).issuperset(self)
-
-    def issuperset(self, other: Iterable[Any]) -> bool:
-        """Return whether every value of ``other`` is a member."""
-        values = set(other)
-        return len(self.intersection(values)) == len(values)
-
-    def isdisjoint(self, other: Iterable[Any]) -> bool:
-        """Return whether no value of ``other`` is a member."""
-        return not self.intersection(other)
 
     # The inherited versions of these operators use ``in``, which converts, and send a request per value.
 
@@ -212,16 +121,12 @@ class Set(MutableSet[str]):
         return set(it)
 
 
-class Map(MutableMapping[str, Any]):
+class Map(MapHandle, MutableMapping[str, Any]):
     """A handle to a replicated map from field names to strings, bytes or JSON values.
 
     A field that is not a string is named ``str(field)``. None is not a field: ``in``, ``get`` and ``pop``
     find nothing for it, and everything else raises ``TypeError``.
     """
-
-    def __init__(self, do: Do, name: str) -> None:
-        self._do = do
-        self.name = name
 
     def __getitem__(self, field: str) -> Any:
         value = self.get(field_text(field), MISSING)
@@ -241,7 +146,7 @@ class Map(MutableMapping[str, Any]):
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the fields in order, a page at a time."""
-        pairs = _all(self._do, listings.elements("map", self.name))
+        pairs = iterate(self._do, listings.elements("map", self.name))
         return (field for field, _ in pairs)
 
     def __reversed__(self) -> Iterator[str]:
@@ -284,10 +189,6 @@ class Map(MutableMapping[str, Any]):
         """Return all fields as a dict. This reads pages, whereas ``dict(self)`` sends a request per field."""
         return dict(self._pairs())
 
-    def set(self, field: str, value: Any, *, ttl: Duration | None = None) -> None:
-        """Store a value in a field. With ``ttl``, the field expires after that time."""
-        self._do(element_calls.put_field(self.name, field, value, ttl))
-
     def setdefault(self, key: str, default: Any = None) -> Any:
         """Return the value of a field, after storing ``default`` if it is missing."""
         return run(self._do, procedures.set_default(self.name, key, default))
@@ -295,44 +196,6 @@ class Map(MutableMapping[str, Any]):
     def pop(self, key: str, default: Any = MISSING) -> Any:
         """Remove a field and return its value. If it is missing, return ``default`` or raise ``KeyError``."""
         return run(self._do, procedures.pop_field(self.name, key, default))
-
-    def popitem(self) -> tuple[str, Any]:
-        """Remove and return the first field with its value. Raises ``KeyError`` if the map is empty."""
-        return run(self._do, procedures.pop_item(self.name))
-
-    def add(self, field: str, amount: int = 1, *, name: str | None = None) -> int:
-        """Increment a counter field by ``amount``, and return its new value.
-
-        ``name`` is an idempotency key: a node applies an increment with the same name only once.
-        """
-        call = element_calls.add("map", self.name, amount, ttl=None, name=name, field=field)
-        added: int = self._do(call)
-        return added
-
-    def sum(self) -> int:
-        """Return the sum of all fields that are integers."""
-        total: int = self._do(element_calls.number("map", self.name, "sum"))
-        return total
-
-    def update(self, fields: Any = MISSING, /, **named: Any) -> None:
-        """Store the fields of a mapping or of pairs, and the keyword arguments, up to 500 per request."""
-        run(self._do, procedures.update(self.name, procedures.pairs_of(fields, named)))
-
-    def replace(self, fields: Mapping[str, Any] | Iterable[tuple[str, Any]]) -> None:
-        """Store these fields, then remove all others. Readers may briefly see both old and new fields."""
-        run(self._do, procedures.replace_fields(self.name, procedures.pairs_of(fields, {})))
-
-    def clear(self) -> None:
-        """Remove all fields."""
-        self._do(element_calls.clear("map", self.name))
-
-    def touch(self, ttl: Duration | None) -> bool:
-        """Set the TTL of the whole map, or clear it with None. Return False if the map is empty."""
-        return bool(self._do(element_calls.touch("map", self.name, ttl)))
-
-    def _pairs(self) -> Iterator[tuple[str, Any]]:
-        pages = listings.elements("map", self.name)
-        return _all(lambda page: run(self._do, procedures.typed_items(self.name, page)), pages)
 
 
 class Named(Mapping[str, Of]):
@@ -367,7 +230,7 @@ class Named(Mapping[str, Of]):
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names in order, a page at a time."""
-        return _all(self._do, listings.keys(self._kind))
+        return iterate(self._do, listings.keys(self._kind))
 
     def __len__(self) -> int:
         """Count the collections, which requires listing all their names."""
@@ -379,8 +242,3 @@ class Named(Mapping[str, Of]):
     def get(self, key: str, default: Any = None) -> Any:
         """Return the collection if it has an element, and otherwise ``default``."""
         return self[key] if key in self else default  # noqa: SIM401
-
-
-def _all(do: Do, listing: listings.Listing) -> Iterator[Any]:
-    for page in listing:
-        yield from do(page)

@@ -1,11 +1,11 @@
 """Operations on sets and maps that take several requests, written once for both clients.
 
-A procedure is a generator that yields a ``Call`` and is sent its result, so it does no I/O itself. ``run``
-and ``run_async`` drive it. Every procedure consumes and validates its arguments before its first write.
+A procedure is a generator that yields a ``Call`` and is sent its result, so it does no I/O itself.
+``handles.run`` drives it. Every procedure consumes and validates its arguments before its first write.
 None is a transaction: other clients may see the state between two of its requests.
 """
 
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Generator, Iterable
 from typing import Any, TypeVar
 
 from kvgossip.client import element_calls, listings
@@ -20,26 +20,6 @@ MISSING: Any = object()
 """The default of an optional argument for which None is a legitimate value."""
 PROBES_MAX = 8
 """Up to this many members are looked up one by one, without reading a page of the set first."""
-
-
-def run(do: Callable[[Call[Any]], Any], procedure: Procedure[T]) -> T:
-    result = None
-    while True:
-        try:
-            call = procedure.send(result)
-        except StopIteration as stop:
-            return stop.value  # type: ignore[no-any-return]
-        result = do(call)
-
-
-async def run_async(do: Callable[[Call[Any]], Awaitable[Any]], procedure: Procedure[T]) -> T:
-    result = None
-    while True:
-        try:
-            call = procedure.send(result)
-        except StopIteration as stop:
-            return stop.value  # type: ignore[no-any-return]
-        result = await do(call)
 
 
 def send_all(calls: Iterable[Call[Any]]) -> Procedure[int]:

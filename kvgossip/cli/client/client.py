@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Any, TypeVar
 
 from kvgossip.cli.client.reply import Reply, command_error, exit_code_of
@@ -52,7 +53,7 @@ class Client:
 
     def iterate(self, listing: Iterable[Call[list[Any]]]) -> Iterator[Any]:
         """Yield the items of a listing, holding one page at a time. Raises ``CommandError``."""
-        return (item for page in listing for item in self.call(page))
+        return chain.from_iterable(map(self.call, listing))
 
     def converse(self, target: str, parts: Iterable[bytes]) -> Iterator[bytes]:
         """POST ``parts`` as they come, and yield the lines of a 200 as they come. Raises ``CommandError``.

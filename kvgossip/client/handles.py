@@ -1,0 +1,194 @@
+# Generated from async_handles.py by scripts/generate_sync.py.
+# Do not edit: change the source, and run `make generate`.
+"""The methods of counters, sets and maps that both clients offer under the same names and arguments.
+
+The public classes add what differs: Python's operators for one client, and named methods for the other.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from kvgossip.client import element_calls, listings, procedures
+from kvgossip.client.asking.request import Call
+from kvgossip.client.durations import Duration
+from kvgossip.client.procedures import MISSING, Procedure, joined, send_all
+
+T = TypeVar("T")
+Do = Callable[[Call[Any]], Any]
+"""Sends a call to a node, and returns its result."""
+Operand = Iterable[Any]
+"""The other side of an operation, which may itself be stored in kvgossip."""
+
+
+class CounterHandle:
+    def __init__(self, do: Do, key: str) -> None:
+        self._do = do
+        self.key = key
+
+    def add(self, amount: int = 1, *, ttl: Duration | None = None, name: str | None = None) -> int:
+        """Increment the counter by ``amount``, which may be negative, and return the node's new value.
+
+        ``ttl`` applies only if this call creates the counter. ``name`` is an idempotency key: a node applies
+        an increment with the same name only once, so it is safe to retry.
+        """
+        added: int = self._do(element_calls.add("kv", self.key, amount, ttl=ttl, name=name))
+        return added
+
+    def get(self) -> int:
+        """Return the value, or 0 if the key is missing. Raises ``Conflict`` if it is not an integer."""
+        number: int = self._do(element_calls.get_number(self.key))
+        return number
+
+
+class SetHandle:
+    def __init__(self, do: Do, name: str) -> None:
+        self._do = do
+        self.name = name
+
+    def __iter__(self) -> Iterator[str]:
+        """Iterate over the members in order, a page at a time."""
+        return iterate(self._do, listings.elements("set", self.name))
+
+    def pop(self) -> str:
+        """Remove and return the first member. Raises ``KeyError`` if the set is empty."""
+        return run(self._do, procedures.pop_member(self.name))
+
+    def update(self, members: Operand = (), *others: Operand, ttl: Duration | None = None) -> int:
+        """Add the members of all iterables, each with the TTL ``ttl``, and return how many were new."""
+        calls = element_calls.add_members(self.name, joined(_read_all(members, *others)), ttl)
+        return run(self._do, send_all(calls))
+
+    def difference_update(self, members: Operand = (), *others: Operand) -> int:
+        """Remove the members of all iterables, and return how many were present."""
+        calls = element_calls.remove_members(self.name, joined(_read_all(members, *others)))
+        return run(self._do, send_all(calls))
+
+    def intersection_update(self, *others: Operand) -> int:
+        """Keep only the members that are in every iterable, and return how many were removed."""
+        return run(self._do, procedures.keep_members(self.name, _read_all(*others)))
+
+    def symmetric_difference_update(self, other: Operand) -> None:
+        """Remove the members of ``other`` that are present, and add the rest."""
+        run(self._do, procedures.toggle_members(self.name, as_iterable(other)))
+
+    def replace(self, members: Operand) -> None:
+        """Add these members, then remove all others. Readers may briefly see both old and new members."""
+        run(self._do, procedures.replace_members(self.name, as_iterable(members)))
+
+    def clear(self) -> None:
+        """Remove all members."""
+        self._do(element_calls.clear("set", self.name))
+
+    def touch(self, ttl: Duration | None) -> bool:
+        """Set the TTL of the whole set, or clear it with None. Return False if the set is empty."""
+        return bool(self._do(element_calls.touch("set", self.name, ttl)))
+
+    def copy(self) -> set[str]:
+        """Return the members as a built-in set."""
+        return run(self._do, procedures.members(self.name))
+
+    def union(self, *others: Operand) -> set[Any]:
+        """Return the values that are in this set or in any of the iterables."""
+        return (self.copy()).union(*_read_all(*others))
+
+    def intersection(self, *others: Operand) -> set[str]:
+        """Return the members that are also in every iterable."""
+        if not others:
+            return self.copy()
+        first, *rest = _read_all(*others)
+        return run(self._do, procedures.common(self.name, set(first).intersection(*rest)))
+
+    def difference(self, *others: Operand) -> set[str]:
+        """Return the members that are in none of the iterables."""
+        return (self.copy()).difference(*_read_all(*others))
+
+    def symmetric_difference(self, other: Operand) -> set[Any]:
+        """Return the values that are in this set or in ``other``, but not in both."""
+        return (self.copy()).symmetric_difference(as_iterable(other))
+
+    def issuperset(self, other: Operand) -> bool:
+        """Return whether every value of ``other`` is a member."""
+        values = set(as_iterable(other))
+        return len(self.intersection(values)) == len(values)
+
+    def isdisjoint(self, other: Operand) -> bool:
+        """Return whether no value of ``other`` is a member."""
+        return not self.intersection(other)
+
+
+class MapHandle:
+    def __init__(self, do: Do, name: str) -> None:
+        self._do = do
+        self.name = name
+
+    def set(self, field: str, value: Any, *, ttl: Duration | None = None) -> None:
+        """Store a value in a field. With ``ttl``, the field expires after that time."""
+        self._do(element_calls.put_field(self.name, field, value, ttl))
+
+    def popitem(self) -> tuple[str, Any]:
+        """Remove and return the first field with its value. Raises ``KeyError`` if the map is empty."""
+        return run(self._do, procedures.pop_item(self.name))
+
+    def add(self, field: str, amount: int = 1, *, name: str | None = None) -> int:
+        """Increment a counter field by ``amount``, and return its new value.
+
+        ``name`` is an idempotency key: a node applies an increment with the same name only once.
+        """
+        call = element_calls.add("map", self.name, amount, ttl=None, name=name, field=field)
+        added: int = self._do(call)
+        return added
+
+    def sum(self) -> int:
+        """Return the sum of all fields that are integers."""
+        total: int = self._do(element_calls.number("map", self.name, "sum"))
+        return total
+
+    def update(self, fields: Any = MISSING, /, **named: Any) -> None:
+        """Store the fields of a mapping or of pairs, and the keyword arguments, up to 500 per request."""
+        run(self._do, procedures.update(self.name, _read_pairs(fields, named)))
+
+    def replace(self, fields: Mapping[str, Any] | Operand) -> None:
+        """Store these fields, then remove all others. Readers may briefly see both old and new fields."""
+        run(self._do, procedures.replace_fields(self.name, _read_pairs(fields, {})))
+
+    def clear(self) -> None:
+        """Remove all fields."""
+        self._do(element_calls.clear("map", self.name))
+
+    def touch(self, ttl: Duration | None) -> bool:
+        """Set the TTL of the whole map, or clear it with None. Return False if the map is empty."""
+        return bool(self._do(element_calls.touch("map", self.name, ttl)))
+
+    def _pairs(self) -> Iterator[tuple[str, Any]]:
+        pages = listings.elements("map", self.name)
+        return iterate(lambda page: run(self._do, procedures.typed_items(self.name, page)), pages)
+
+
+def run(do: Do, procedure: Procedure[T]) -> T:
+    """Send the calls of a procedure, and return its result."""
+    result = None
+    while True:
+        try:
+            call = procedure.send(result)
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
+        result = do(call)
+
+
+def iterate(do: Do, listing: listings.Listing) -> Iterator[Any]:
+    """Yield the items of a listing, holding one page at a time."""
+    for page in listing:
+        yield from do(page)
+
+
+def as_iterable(operand: Operand) -> Iterable[Any]:
+    return operand
+
+
+def _read_all(*operands: Operand) -> list[Iterable[Any]]:
+    return [as_iterable(operand) for operand in operands]
+
+
+def _read_pairs(source: Any, named: dict[str, Any]) -> list[tuple[Any, Any]]:
+    pairs = source._pairs() if isinstance(source, MapHandle) else source
+    return procedures.pairs_of(as_iterable(pairs), named)
