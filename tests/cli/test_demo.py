@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import subprocess
+from contextlib import closing
 from hashlib import sha256
 from io import StringIO
 from pathlib import Path
@@ -14,11 +15,12 @@ from urllib.request import urlopen
 import pytest
 from rich.console import Console
 
-from kvgossip.cli.demo.client import NodeClient, Reply, new_session
+from kvgossip.cli.demo.client import NodeClient
 from kvgossip.cli.demo.corpus import find_corpus
 from kvgossip.cli.demo.ledger import Ledger
 from kvgossip.cli.demo.proof import Proof, compare_all
 from kvgossip.cli.demo.view import LiveView, Row
+from kvgossip.client.asking.request import Reply
 from tests.api.served import Served
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
@@ -154,9 +156,9 @@ def test_every_kind_of_difference_is_named(served: Served, tmp_path: Path) -> No
     ledger.record("gone", "n1", answer(1, "01"), None)
 
     async def compare() -> Proof:
-        async with new_session() as session:
-            node = SimpleNamespace(name="n1", url=f"http://127.0.0.1:{served.port}")
-            return await compare_all([NodeClient(session, node)], ledger)  # type: ignore[arg-type]
+        node = SimpleNamespace(name="n1", url=f"http://127.0.0.1:{served.port}")
+        with closing(NodeClient(node)) as client:  # type: ignore[arg-type]
+            return await compare_all([client], ledger)
 
     proof = asyncio.run(asyncio.wait_for(compare(), TIMEOUT_S))
     assert (proof.read_count, proof.deleted_count) == (5, 1)

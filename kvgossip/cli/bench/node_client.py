@@ -5,7 +5,6 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote
 
 from kvgossip.cli.bench.workload import Digests, Name, Operation, digests_of
 from kvgossip.cli.client.operations import encode, refusal_in
@@ -14,6 +13,7 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client.asking.async_asker import AsyncAsker
 from kvgossip.client.asking.request import Request
+from kvgossip.client.asking.targets import FLAG, prefix_target, target_of
 from kvgossip.client.asking.turn import Turn
 from kvgossip.client.errors import RequestError
 from kvgossip.client.nodes.access import Access
@@ -84,16 +84,17 @@ class NodeClient:
 
     async def check_may_write(self, unused_prefix: str) -> None:
         """Fail unless the account may write under a prefix that has no keys. This changes nothing."""
-        await self.json("DELETE", f"/v1/kv?prefix={quote(unused_prefix)}")
+        await self.json("DELETE", prefix_target("kv", unused_prefix))
 
     async def delete_prefix(self, prefix: str) -> int:
         """Delete the keys that this node holds under ``prefix``, and return how many it found."""
         found = 0
         for kind in ("kv", "mv"):
-            target = f"/v1/{kind}?prefix={quote(prefix)}"
-            count = (await self.json("GET", f"{target}&count"))["count"]
+            count = (await self.json("GET", prefix_target(kind, prefix, {"count": FLAG})))["count"]
             if count:
-                await self._expect(Request("DELETE", target), (200,), self._patient_asker)
+                await self._expect(
+                    Request("DELETE", prefix_target(kind, prefix)), (200,), self._patient_asker
+                )
             found += count
         return found
 
@@ -150,7 +151,7 @@ def close_all(clients: Iterable[NodeClient]) -> None:
 
 
 def _target(name: Name) -> str:
-    return f"/v1/{name.kind.name.lower()}/{quote(name.key)}"
+    return target_of(name.kind.name.lower(), name.key)
 
 
 def _values(result: Mapping[str, Any]) -> list[bytes]:

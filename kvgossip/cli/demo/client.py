@@ -1,76 +1,72 @@
-"""The demo's own HTTP client: one for each node, all of them in one session."""
+"""The demo's requests to one node: the calls of the Python client, without failover or a session.
+
+The demo shows what each node holds by itself, and needs the timestamps in the responses to its writes.
+"""
 
 import json
-from dataclasses import dataclass
-from urllib.parse import quote
-
-from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector
-from yarl import URL
+from contextlib import suppress
+from subprocess import TimeoutExpired
+from typing import Any
 
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.cli.demo.view import Row
 from kvgossip.cli.files.content_type import type_of_file
+from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.client import calls
+from kvgossip.client.asking.async_asker import AsyncAsker
+from kvgossip.client.asking.request import Reply, Request
+from kvgossip.client.entry import Siblings
+from kvgossip.client.errors import RequestError
 
 REQUESTS_IN_FLIGHT = 32
 """To one node, besides the requests that read its state."""
 TIMEOUT_S = 20.0
-
-Stamp = tuple[int, int]
+EXIT_S = 1.0
+"""The connections of a dying process close a moment before its exit code is known."""
 
 
 class DemoError(Exception):
     """The demo cannot go on, or found a difference. The message is one line."""
 
 
-@dataclass(frozen=True, slots=True)
-class Reply:
-    status: int
-    headers: dict[str, str]
-    body: bytes
-
-    @property
-    def rank(self) -> tuple[Stamp, str]:
-        """The order in which ``kv`` writes win: stamp, then replica id."""
-        milliseconds, logic = self.headers["Kv-Stamp"].split(".")
-        return (int(milliseconds), int(logic)), self.headers["Kv-Dot"].partition("-")[0]
-
-
 class NodeClient:
     """Requests to one node. Raises ``DemoError`` if no answer comes, ``ClusterError`` if it died."""
 
-    def __init__(self, session: ClientSession, node: NodeProcess) -> None:
-        self._session = session
+    def __init__(self, node: NodeProcess) -> None:
+        nodes = Nodes(node.url)
+        self._asker = AsyncAsker(nodes.turn, timeout_s=TIMEOUT_S, access=nodes.access)
         self._node = node
         self.name = node.name
-        self.url = node.url
 
-    async def get(self, key: str, *, kind: str = "kv") -> Reply:
-        return await self.request("GET", key_target(key, kind))
+    async def get(self, key: str) -> Reply:
+        return await self._send(calls.get(key, None).request)
+
+    async def get_siblings(self, key: str) -> Siblings:
+        call = calls.get_siblings(key)
+        return call.read(await self._send(call.request, 200, 300, 404))
 
     async def put(self, key: str, body: bytes, *, kind: str = "kv", context: str | None = None) -> Reply:
-        headers = {"Content-Type": type_of_file(key, body) or "text/plain"}
-        if context is not None:
-            headers["Kv-Context"] = context
-        answer = await self.request("PUT", key_target(key, kind), body=body, headers=headers)
-        return self._expect(answer, (201, 204), f"PUT {key}")
+        content_type = type_of_file(key, body) or "text/plain"
+        call = calls.put(key, body, kind=kind, content_type=content_type, context=context)
+        return await self._send(call.request, 201, 204)
 
     async def delete(self, key: str) -> Reply:
-        return self._expect(await self.request("DELETE", key_target(key, "kv")), (204,), f"DELETE {key}")
+        return await self._send(calls.delete(key).request, 204)
+
+    async def json(self, method: str, path: str, document: object = None) -> dict[str, Any]:
+        """The JSON of a 200, from an endpoint for operators."""
+        body = None if document is None else json.dumps(document).encode()
+        return (await self._send(Request(method, path, body), 200)).json()
 
     async def is_ready(self) -> bool:
-        try:
-            return (await self._request("GET", "/readyz", None, {})).status == 200
-        except (ClientError, TimeoutError):
-            self._node.check_alive()
-            return False
+        return await self._poll("/readyz") is not None
 
     async def row(self) -> Row:
         """A line of the table; empty for a node that does not answer in time."""
-        try:
-            status = json.loads((await self._request("GET", "/v1/status", None, {})).body)
-        except (ClientError, TimeoutError):
-            self._node.check_alive()
+        reply = await self._poll("/v1/status")
+        if reply is None:
             return Row(self.name)
+        status = reply.json()
         return Row(
             name=self.name,
             keys=status["entries"],
@@ -79,41 +75,28 @@ class NodeClient:
             exchange_bytes=status["counters"]["exchange_bytes_sent"],
         )
 
-    async def json(self, method: str, path: str, document: object = None) -> dict[str, object]:
-        """The JSON of a 200, from a path for operators."""
-        body = None if document is None else json.dumps(document).encode()
-        answer = self._expect(await self.request(method, path, body=body), (200,), f"{method} {path}")
-        answered = json.loads(answer.body)
-        assert isinstance(answered, dict)
-        return answered
+    def close(self) -> None:
+        self._asker.close()
 
-    async def request(
-        self, method: str, target: str, *, body: bytes | None = None, headers: dict[str, str] | None = None
-    ) -> Reply:
+    async def _poll(self, path: str) -> Reply | None:
+        """The response if it is a 200. A node that is starting or busy may give none."""
         try:
-            return await self._request(method, target, body, headers or {})
-        except (ClientError, TimeoutError) as error:
+            reply = await self._asker.ask(Request("GET", path))
+        except RequestError:
             self._node.check_alive()
-            raise DemoError(f"{self.name} did not respond to {method} {target}: {error!r}") from None
+            return None
+        return reply if reply.status == 200 else None
 
-    async def _request(self, method: str, target: str, body: bytes | None, headers: dict[str, str]) -> Reply:
-        url = URL(self.url + target, encoded=True)  # a key is not a path: nothing may rewrite it
-        async with self._session.request(method, url, data=body, headers=headers) as response:
-            return Reply(response.status, dict(response.headers), await response.read())
-
-    def _expect(self, answer: Reply, statuses: tuple[int, ...], what: str) -> Reply:
-        if answer.status not in statuses:
-            shown = answer.body[:200].decode(errors="replace")
-            raise DemoError(f"{self.name} returned {answer.status} for {what}: {shown}")
-        return answer
-
-
-def new_session() -> ClientSession:
-    connector = TCPConnector(limit=0, limit_per_host=2 * REQUESTS_IN_FLIGHT)
-    return ClientSession(
-        connector=connector, timeout=ClientTimeout(total=TIMEOUT_S), auto_decompress=False, trust_env=False
-    )
-
-
-def key_target(key: str, kind: str) -> str:
-    return f"/v1/{kind}/{quote(key, safe='/')}"
+    async def _send(self, request: Request, *statuses: int) -> Reply:
+        """The response, which must have one of ``statuses`` if any are given."""
+        what = f"{request.method} {request.target}"
+        try:
+            reply = await self._asker.ask(request)
+        except RequestError as error:
+            with suppress(TimeoutExpired):
+                self._node.process.wait(EXIT_S)
+            self._node.check_alive()
+            raise DemoError(f"{self.name} did not respond to {what}: {error}") from None
+        if statuses and reply.status not in statuses:
+            raise DemoError(f"{self.name} returned {reply.status} for {what}: {reply.error()}")
+        return reply

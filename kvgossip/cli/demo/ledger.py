@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
 
-from kvgossip.cli.demo.client import Reply, Stamp
+from kvgossip.client.asking.request import Reply
 
 
 @dataclass(frozen=True, slots=True)
 class DemoWrite:
     """A write during the cut; ``body`` is None if it deleted."""
 
-    rank: tuple[Stamp, str]
+    rank: tuple[int, int, str]
     node: str
     body: bytes | None
 
@@ -34,7 +34,9 @@ class Ledger:
     writes: dict[str, list[DemoWrite]] = field(default_factory=dict)
 
     def record(self, key: str, node: str, answer: Reply, body: bytes | None) -> None:
-        self.writes.setdefault(key, []).append(DemoWrite(answer.rank, node, body))
+        milliseconds, logic = answer.headers["Kv-Stamp"].split(".")
+        rank = int(milliseconds), int(logic), answer.headers["Kv-Dot"].partition("-")[0]
+        self.writes.setdefault(key, []).append(DemoWrite(rank, node, body))
 
     def all_keys(self) -> list[str]:
         return sorted(self.files.keys() | self.writes.keys())

@@ -1,16 +1,14 @@
 """The acts of the demo, in order: start, load, cut, write on both sides, heal, resolve, prove."""
 
 import asyncio
-import json
 import signal
 import time
-from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing
 from shlex import quote
 
 from kvgossip.cli.demo.apart import Side, new_key, plan_changes
-from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, DemoError, NodeClient, Reply, new_session
+from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, DemoError, NodeClient
 from kvgossip.cli.demo.corpus import find_corpus
 from kvgossip.cli.demo.ledger import Ledger
 from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster
@@ -52,8 +50,9 @@ async def _run_demo(*, must_keep: bool) -> None:
             view.begin("1. Start a cluster")
             view.say(f"Starting {NODE_COUNT} nodes in {cluster.directory}")
             cluster.start()
-            async with new_session() as session:
-                verdict = await _Story(view, [NodeClient(session, node) for node in cluster.nodes]).play()
+            with ExitStack() as cleanup:
+                clients = [cleanup.enter_context(closing(NodeClient(node))) for node in cluster.nodes]
+                verdict = await _Story(view, clients).play()
         finally:
             view.close()
         print(verdict, flush=True)
@@ -93,7 +92,8 @@ class _Story:
 
         async def all_acquainted() -> bool:
             answers = [await client.json("GET", "/v1/cluster/members") for client in self._clients]
-            return all(_alive_count(answer) == len(self._clients) for answer in answers)
+            counts = {sum(one["state"] == "alive" for one in answer["members"]) for answer in answers}
+            return counts == {len(self._clients)}
 
         await _until("all nodes are ready", all_ready)
         await _until("every node has discovered all its peers", all_acquainted)
@@ -133,7 +133,7 @@ class _Story:
 
     async def _write_apart(self) -> None:
         changes = plan_changes(sorted(self._ledger.files), self._left, self._right)
-        context = (await self._clients[0].get(CART, kind="mv")).headers["Kv-Context"]
+        context = (await self._clients[0].get_siblings(CART)).context
         async with self._looking():
             await for_all(changes, lambda change: change.make(self._ledger), in_flight=REQUESTS_IN_FLIGHT)
             await self._left.clients[0].put(CART, b"eggs, milk", kind="mv", context=context)
@@ -173,8 +173,8 @@ class _Story:
     async def _resolve(self) -> None:
         self._view.begin("5. Resolve the conflict")
         client = self._right.clients[-1]
-        answer = await client.get(CART, kind="mv")
-        values = _siblings(answer)
+        cart = await client.get_siblings(CART)
+        values = {entry.body for entry in cart.entries}
         if values != {b"eggs, milk", b"eggs, bread"}:
             raise DemoError(
                 f"{CART} on {client.name} should have one sibling from each side, but has {values}"
@@ -183,11 +183,11 @@ class _Story:
         self._view.say(f"{CART} has {len(values)} siblings: {shown}.")
         items = sorted({item for value in values for item in value.split(b", ")})
         resolved = b", ".join(items)
-        await client.put(CART, resolved, kind="mv", context=answer.headers["Kv-Context"])
+        await client.put(CART, resolved, kind="mv", context=cart.context)
 
         async def is_everywhere() -> bool:
-            answers = [await other.get(CART, kind="mv") for other in self._clients]
-            return all(answer.status == 200 and answer.body == resolved for answer in answers)
+            carts = [await other.get_siblings(CART) for other in self._clients]
+            return all([entry.body for entry in one.entries] == [resolved] for one in carts)
 
         await _until(f"{CART} is resolved on every node", is_everywhere)
         self._view.say(f'One write replaced both with "{resolved.decode()}" on every node.')
@@ -261,8 +261,7 @@ class _Story:
         total = 0
         for client in self._clients:
             faults = await client.json("GET", "/v1/faults")
-            counts = (faults[n] for n in ("frames_dropped_to", "frames_dropped_from"))
-            total += sum(count for count in counts if isinstance(count, int))
+            total += faults["frames_dropped_to"] + faults["frames_dropped_from"]
         return total
 
 
@@ -272,18 +271,6 @@ async def _until(claim: str, holds: Callable[[], Awaitable[bool]]) -> None:
         if time.monotonic() > deadline_s:
             raise DemoError(f"timed out after {PATIENCE_S:.0f} s of waiting until {claim}")
         await asyncio.sleep(LOOK_PERIOD_S)
-
-
-def _alive_count(answer: dict[str, object]) -> int:
-    members = answer["members"]
-    assert isinstance(members, list)
-    return sum(member["state"] == "alive" for member in members)
-
-
-def _siblings(answer: Reply) -> set[bytes]:
-    if answer.status != 300:
-        return {answer.body}
-    return {b64decode(sibling["value"]) for sibling in json.loads(answer.body)}
 
 
 def _print_what_to_try(cluster: LocalCluster) -> None:
