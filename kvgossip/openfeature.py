@@ -17,9 +17,9 @@ Source: OpenFeature specification, sections 2 (providers) and 5 (events).
 import json
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any
 
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent, ProviderEventDetails
@@ -28,10 +28,9 @@ from openfeature.flag_evaluation import FlagResolutionDetails, Reason
 from openfeature.provider import AbstractProvider, Metadata
 
 from kvgossip.client.client import Client
-from kvgossip.client.entry import Change, Entry
+from kvgossip.client.entry import Entry
+from kvgossip.client.entry_follower import EntryFollower
 from kvgossip.client.errors import NotAllowed, RequestError
-from kvgossip.client.following.follower import Follower
-from kvgossip.client.following.reconnecting import Reconnecting
 from kvgossip.client.settings import TIMEOUT_S
 
 STALE_S = 60.0
@@ -40,43 +39,6 @@ SDK_EVENT_S = 0.25
 """The SDK emits READY or ERROR itself just after ``initialize``. Our events wait this long to come later."""
 VARIANT_BYTES_MAX = 64
 """A short value is its own variant. A longer one is identified by its ETag."""
-
-
-class _Flag(NamedTuple):
-    entry: Entry
-
-    def __repr__(self) -> str:
-        """Omit the ETag: a follower reports a change only if this text changes."""
-        return repr((self.entry.body, self.entry.type))
-
-
-class _FlagFollower(Follower):
-    """Keeps each flag as it is stored, and reports the state of its stream."""
-
-    def __init__(
-        self,
-        client: Client,
-        prefix: str,
-        saved: str | os.PathLike[str] | None,
-        on_change: Callable[[str, Any], object],
-        on_state: Callable[["_FlagFollower", RequestError | None], None],
-    ) -> None:
-        self._on_state = on_state
-        super().__init__(client._asker, prefix, on_change=on_change, saved=saved, wait_s=0)
-
-    def _decode(self, name: str, entry: Entry) -> _Flag:
-        return _Flag(entry)
-
-    def _apply(self, changes: list[Change]) -> None:
-        super()._apply(changes)
-        if self._mirror.is_present and self._problem is None:
-            self._on_state(self, None)
-
-    def _interrupted(self, reconnecting: Reconnecting, error: RequestError | None) -> float:
-        pause_s = super()._interrupted(reconnecting, error)
-        if self._problem is not None:
-            self._on_state(self, self._problem)
-        return pause_s
 
 
 class Flags(AbstractProvider):
@@ -93,7 +55,7 @@ class Flags(AbstractProvider):
         self._client = client
         self._prefix = prefix
         self._saved = saved
-        self._flags: _FlagFollower | None = None
+        self._flags: EntryFollower | None = None
         self._status: ProviderEvent | None = None
         """The last event that set the status. None until ``initialize`` has ended."""
         self._initialized_s = -inf
@@ -107,7 +69,7 @@ class Flags(AbstractProvider):
         Raises ``RequestError`` if no node responds and there is no saved copy. The provider keeps retrying.
         """
         self.shutdown()
-        self._flags = flags = _FlagFollower(
+        self._flags = flags = EntryFollower(
             self._client, self._prefix, self._saved, self._report_change, self._report_state
         )
         status = ProviderEvent.PROVIDER_ERROR
@@ -161,7 +123,7 @@ class Flags(AbstractProvider):
             raise FlagNotFoundError(f"there is no key {self._prefix}{key}")
         entry: Entry = flag.entry
         is_short = len(entry.body) <= VARIANT_BYTES_MAX
-        is_stale = flags._problem is not None or flags.age > STALE_S
+        is_stale = flags.is_interrupted or flags.age > STALE_S
         return FlagResolutionDetails(
             _value_of(entry, types),
             variant=(entry.body.decode(errors="replace") if is_short else entry.etag).strip('"'),
@@ -173,7 +135,7 @@ class Flags(AbstractProvider):
         if self._status is not None:
             self.emit_provider_configuration_changed(ProviderEventDetails(flags_changed=[key]))
 
-    def _report_state(self, flags: _FlagFollower, problem: RequestError | None) -> None:
+    def _report_state(self, flags: EntryFollower, problem: RequestError | None) -> None:
         """Emit an event if the status has changed. Runs in the follower's thread."""
         if problem is None:
             status, details = ProviderEvent.PROVIDER_READY, ProviderEventDetails()

@@ -8,6 +8,7 @@ import secrets
 from collections.abc import Callable
 from typing import TypeVar
 
+from kvgossip.client import element_calls
 from kvgossip.client.arguments import TTL_S_MAX
 from kvgossip.client.client import Client
 from kvgossip.client.durations import Duration, seconds
@@ -67,6 +68,12 @@ def put_if_absent(client: Client, key: str, body: bytes, content_type: str, ttl:
         return entry is not None and entry.type == tagged
 
     return retry_if_unknown(put, retry)
+
+
+def add_to_existing(client: Client, key: str, amount: int) -> int:
+    """Increment a counter, or raise ``Conflict`` where ``Counter.add`` would create it. Never retries."""
+    call = element_calls.add("kv", key, amount, ttl=None, name=None)
+    return client._do(call._replace(request=call.request._replace(headers={"If-Match": "*"})))
 
 
 def remove(client: Client, key: str) -> bool:

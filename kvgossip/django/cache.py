@@ -23,13 +23,13 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from kvgossip.client import element_calls
 from kvgossip.client.client import Client
 from kvgossip.client.durations import seconds
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import Conflict, NoNode, NotReached, Refused, RequestError, Unavailable
 from kvgossip.client.retrying import (
     OLD_NODE_PROBLEMS,
+    add_to_existing,
     clamp_ttl,
     put_if_absent,
     remove,
@@ -273,7 +273,7 @@ def _increment(kv: Client, name: str, delta: int) -> int | None:
         is_pickled = False
         if _is_countable(delta):
             try:
-                return _add_to_existing(kv, name, delta)
+                return add_to_existing(kv, name, delta)
             except Refused as error:
                 if error.problem == "precondition-failed":
                     return None
@@ -294,12 +294,6 @@ def _increment(kv: Client, name: str, delta: int) -> int | None:
             total: int = value + delta
             _replace(kv, entry, total, repeat=False)
             return total
-
-
-def _add_to_existing(kv: Client, name: str, delta: int) -> int:
-    """``Counter.add`` would create a missing key, without an expiry, where Django wants an error."""
-    call = element_calls.add("kv", name, delta, ttl=None, name=None)
-    return kv._do(call._replace(request=call.request._replace(headers={"If-Match": "*"})))
 
 
 def _replace(kv: Client, entry: Entry, value: object, *, repeat: bool) -> None:

@@ -1,0 +1,52 @@
+"""A follower for integrations that decode values themselves and report outages, such as OpenFeature."""
+
+import os
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from kvgossip.client.client import Client
+from kvgossip.client.entry import Change, Entry
+from kvgossip.client.errors import RequestError
+from kvgossip.client.following.follower import Follower
+from kvgossip.client.following.reconnecting import Reconnecting
+
+
+class Stored(NamedTuple):
+    entry: Entry
+
+    def __repr__(self) -> str:
+        """Omit the ETag: a follower reports a change only if this text changes."""
+        return repr((self.entry.body, self.entry.type))
+
+
+class EntryFollower(Follower):
+    """Maps each key to its ``Stored`` entry, and reports the state of its stream to ``on_state``."""
+
+    def __init__(
+        self,
+        client: Client,
+        prefix: str,
+        saved: str | os.PathLike[str] | None,
+        on_change: Callable[[str, Any], object],
+        on_state: Callable[["EntryFollower", RequestError | None], None],
+    ) -> None:
+        self._on_state = on_state
+        super().__init__(client._asker, prefix, on_change=on_change, saved=saved, wait_s=0)
+
+    @property
+    def is_interrupted(self) -> bool:
+        return self._problem is not None
+
+    def _decode(self, name: str, entry: Entry) -> Stored:
+        return Stored(entry)
+
+    def _apply(self, changes: list[Change]) -> None:
+        super()._apply(changes)
+        if self._mirror.is_present:
+            self._on_state(self, None)
+
+    def _interrupted(self, reconnecting: Reconnecting, error: RequestError | None) -> float:
+        pause_s = super()._interrupted(reconnecting, error)
+        if self._problem is not None:
+            self._on_state(self, self._problem)
+        return pause_s
