@@ -82,6 +82,24 @@ def test_only_a_token_that_is_rejected_is_dropped(error, token):
     assert mirror.token == token
 
 
+@pytest.mark.parametrize("status", [400, 403, 404, 429])
+def test_a_node_that_refuses_a_watch_is_not_asked_first_again(status):
+    nodes = turn()
+    refusing = nodes.first
+    Reconnecting(nodes).pause_s(Mirror(""), Refused("", status=status))
+    assert nodes.first != refusing
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_a_watch_that_worked_leaves_its_node_only_if_that_is_stopping(is_stopping):
+    nodes, mirror = turn(), Mirror("")
+    source, retry = nodes.first, Reconnecting(nodes)
+    retry.connected()
+    take(mirror, {"event": "present", "token": "t"}, *[{"event": "end", "reason": "stopping"}] * is_stopping)
+    retry.pause_s(mirror, None)
+    assert (nodes.first != source) is is_stopping
+
+
 @pytest.mark.parametrize("line", [b"<html>", b"[]", b"{}", b"null", b'{"event": "put", "token": "x"}'])
 def test_half_a_line_is_no_change_and_another_text_is_no_node(line):
     mirror = Mirror("", token="t")

@@ -59,7 +59,7 @@ def prefix_text(prefix: object) -> str:
     """
     if isinstance(prefix, str):
         return key_text(prefix)
-    ill_typed = bool | bytes | bytearray | memoryview | list | tuple | set | frozenset | dict
+    ill_typed = (bool, bytes, bytearray, memoryview, list, tuple, set, frozenset, dict)
     if prefix is None or isinstance(prefix, ill_typed):
         raise TypeError(f'a prefix must be a string, not {type(prefix).__name__}; "" matches every key')
     return str(prefix)
