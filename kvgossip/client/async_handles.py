@@ -43,9 +43,10 @@ class AsyncSetHandle:
         self._do = do
         self.name = name
 
-    def __aiter__(self) -> AsyncIterator[str]:
+    async def __aiter__(self) -> AsyncIterator[str]:
         """Iterate over the members in order, a page at a time."""
-        return iterate(self._do, listings.elements("set", self.name))
+        async for member in iterate(self._do, listings.elements("set", self.name)):
+            yield member
 
     async def pop(self) -> str:
         """Remove and return the first member. Raises ``KeyError`` if the set is empty."""

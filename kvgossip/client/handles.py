@@ -47,7 +47,7 @@ class SetHandle:
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the members in order, a page at a time."""
-        return iterate(self._do, listings.elements("set", self.name))
+        yield from iterate(self._do, listings.elements("set", self.name))
 
     def pop(self) -> str:
         """Remove and return the first member. Raises ``KeyError`` if the set is empty."""
