@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from kvgossip.api.batches.batch import LINE_BYTES_MAX
-from kvgossip.api.collections.several import CHANGES_MAX
+from kvgossip.api.collections.bulk import CHANGES_MAX
 from kvgossip.api.port.head_parser import HEADER_BYTES_MAX
 from kvgossip.config import ENTRY_BYTES_MAX, KEY_BYTES_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX
 

@@ -5,6 +5,8 @@ Inside a layer, no module and no folder imports itself by way of others, whereve
 
 import ast
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -27,10 +29,23 @@ LAYERS: dict[str, set[str]] = {
     "runtime": {"errors", "config", "model", "wire", "store", "protocol", "node", "security"},
     "sim": {"errors", "config", "model", "wire", "store", "protocol", "node"},
     "adapters": {"errors", "config", "model", "wire", "store", "protocol", "node"},
-    "api": {"errors", "config", "model", "wire", "store", "protocol", "node", "security", "runtime"},
+    "service": {"errors", "config", "model", "node", "security", "runtime"},
+    "api": {
+        "errors",
+        "config",
+        "model",
+        "wire",
+        "store",
+        "protocol",
+        "node",
+        "security",
+        "runtime",
+        "service",
+    },
+    "ports": {"runtime", "api"},
     "client": {"errors"},
     "django": {"client"},
-    "embedded": {"client", "model", "runtime", "api"},
+    "embedded": {"errors", "client", "model", "node", "runtime", "service", "ports"},
     "cli": {
         "client",
         "errors",
@@ -43,7 +58,9 @@ LAYERS: dict[str, set[str]] = {
         "security",
         "runtime",
         "sim",
+        "service",
         "api",
+        "ports",
     },
 }
 """What each layer may import, besides itself."""
@@ -116,6 +133,32 @@ def test_the_core_does_no_io(path: Path) -> None:
         assert top not in BANNED, f"{path} imports {module}"
         if top == "random":
             assert names == ["Random"], f"{path} uses the global random"
+
+
+def test_the_service_and_the_embedded_node_do_not_depend_on_http() -> None:
+    assert "api" not in LAYERS["service"] | LAYERS["embedded"]
+    script = """if True:
+        import asyncio, sys, kvgossip
+        async def main():
+            async with kvgossip.Node(peer_listen="127.0.0.1:0") as node:
+                await node.batch().set("a", 1).run()
+        asyncio.run(main())
+        print([name for name in sys.modules if name.startswith("kvgossip.api")])
+    """
+    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=120) == "[]\n"
+
+
+HANDLERS = ("api/keys", "api/collections", "api/batches", "api/short_path.py", "api/routes/adapters.py")
+OF_THE_REPLICA = {"replica", "key_feed", "begin_put", "begin_delete", "begin_writes", "change"}
+
+
+@pytest.mark.parametrize(
+    "path", [p for p in FILES if str(p.relative_to(PACKAGE)).startswith(HANDLERS)], ids=lambda p: p.stem
+)
+def test_handlers_reach_the_replica_only_through_the_service(path: Path) -> None:
+    for found in ast.walk(ast.parse(path.read_text())):
+        if isinstance(found, ast.Attribute) and ast.unparse(found.value).endswith("node"):
+            assert found.attr not in OF_THE_REPLICA | {"put", "delete"}, f"{path}:{found.lineno}"
 
 
 def module_of(path: Path) -> str:

@@ -12,9 +12,9 @@ from kvgossip.api.port import connection
 from kvgossip.api.port.connection import Connection
 from kvgossip.api.port.heads import Heads
 from kvgossip.api.router import Router
-from kvgossip.api.session import Sessions
 from kvgossip.api.short_path import ShortPath
 from kvgossip.runtime.node import Node
+from kvgossip.service.service import Service
 
 RECLAIM_AFTER_S = 1.0
 """A connection that was used more recently than this is not closed for a new one."""
@@ -37,12 +37,12 @@ class Connections:
     """
 
     def __init__(self, node: Node) -> None:
-        sessions = Sessions(node)
+        service = Service(node)
         self.node = node
-        self.handle = Router(node, sessions).handle
+        self.handle = Router(service).handle
         self.heads = Heads()
         self.closes_after_s = closing_time_s(node.settings.tuning.connection_idle_ms)
-        self.short_path = ShortPath(node, sessions, closes_after_s=self.closes_after_s)
+        self.short_path = ShortPath(service, closes_after_s=self.closes_after_s)
         self.is_ending = False
         self.watches_max = max(WATCHES_MIN, files_max() - FILES_KEPT)
         self.opened: set[Connection] = set()

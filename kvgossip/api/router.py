@@ -1,12 +1,12 @@
 """From a request to its route: who asks, whether that may be, and what is counted and logged of it.
 
-The table of routes (``api/routes/``) says which paths there are, and a route its way to the handler. Errors
+The route table (``api/routes/``) lists the endpoints, and the adapter that leads to each handler. Errors
 become problem documents here.
 """
 
 from typing import NoReturn
 
-from kvgossip.api.access import ACT_DETAILS, EVERYBODY, REFUSALS, Gate, Permit
+from kvgossip.api.access import ACT_DETAILS, REFUSALS, authenticate, permit_of
 from kvgossip.api.habits import advise_on_path
 from kvgossip.api.http.answer import Response
 from kvgossip.api.http.errors import drop_tracebacks, problem_of
@@ -19,10 +19,9 @@ from kvgossip.api.http.target import split_target
 from kvgossip.api.http.web_pages import READING, answer_preflight, check_name, check_page
 from kvgossip.api.routes.route import NOBODY_ASKS
 from kvgossip.api.routes.table import METHODS, NOWHERE, Place, find_place
-from kvgossip.api.session import Sessions
 from kvgossip.errors import KvGossipError
 from kvgossip.model.rights import Act
-from kvgossip.runtime.node import Node
+from kvgossip.service.service import Service
 
 METRICS = "/metrics"
 OTHER_METHOD = "other"
@@ -32,11 +31,10 @@ OTHER_METHOD = "other"
 class Router:
     """Answers the requests of one node."""
 
-    def __init__(self, node: Node, sessions: Sessions) -> None:
-        self._node = node
-        self._sessions = sessions
-        self._gate = Gate(node)
-        self._names = OwnNames(node)
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._node = service.node
+        self._names = OwnNames(service.node)
 
     async def handle(self, request: Request) -> Response:
         path, _, query = request.raw_path.partition("?")
@@ -58,17 +56,6 @@ class Router:
         end_request(self._node, place.label, method, answer, request.headers)
         return answer
 
-    async def answer_own(self, request: Request) -> Response:
-        """Answer this very process, which may do everything."""
-        path, _, query = request.raw_path.partition("?")
-        place = find_place(path)
-        try:
-            return await self._answer(request, place, path, query, EVERYBODY)
-        except (ProblemError, KvGossipError) as error:
-            answer = problem_of(error).answer()
-            drop_tracebacks(error)
-            return answer
-
     async def _let_in(self, request: Request, place: Place, path: str, query: str) -> Response:
         """Find out who asks, and whether that may be; then answer."""
         pages, method, target = self._node.allowed_origins, request.method, request.raw_path
@@ -87,13 +74,15 @@ class Router:
             path, query = split_target(target)
             place = find_place(path)
         if names is None or self._is_open(place, method):
-            return await self._answer(request, place, path, query, EVERYBODY)
+            return await self._answer(request, place, path, query)
         check_name(target, request.headers, names)
-        permit = await self._gate.admit(request)
+        if self._node.guard is None:
+            return await self._answer(request, place, path, query)
+        permit = await authenticate(self._service.access, request)
         try:
-            return await self._answer(request, place, path, query, permit)
+            return await self._answer(request, place, path, query)
         finally:
-            self._gate.release(permit)
+            self._service.access.release(permit)
 
     def _is_open(self, place: Place, method: str) -> bool:
         """True if everybody may ask for it, under whatever name they call the node."""
@@ -102,18 +91,18 @@ class Router:
         route = place.routes.get(method)
         return route is not None and route.rights is NOBODY_ASKS
 
-    async def _answer(
-        self, request: Request, place: Place, path: str, query: str, permit: Permit
-    ) -> Response:
+    async def _answer(self, request: Request, place: Place, path: str, query: str) -> Response:
         """Let the route answer. What an operator has changed is written to the log."""
         method = request.method
         route = place.routes.get(method)
         if route is None:
             _refuse(place, path, method)
         rest = path[len(place.label) :]
-        answer = await route.way.answer(self._sessions, route, request, rest, query, permit)
+        answer = await route.adapter.answer(self._service, route, request, rest, query)
         if method not in READING and Act.OPERATE in (route.rights or ()) and answer.status < 400:
-            self._node.note_act(f"{method} {path}", permit.account_name, **(request.get(ACT_DETAILS) or {}))
+            self._node.note_act(
+                f"{method} {path}", permit_of(request).account_name, **(request.get(ACT_DETAILS) or {})
+            )
         return answer
 
 

@@ -23,12 +23,14 @@ from math import inf
 from time import monotonic
 
 from kvgossip.api.http.answer import CONNECTION_CLOSE, REVALIDATED, STARTS, Answer, Response, date, lines_of
+from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.keep_alive import keep_alive_lines
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.web_pages import page_headers
-from kvgossip.api.session import SIGHT
+from kvgossip.api.session import SESSION
 from kvgossip.runtime.node import Node
+from kvgossip.service.errors import OperationError
 
 EVENTS_MEDIA = "text/event-stream"
 RETRY = b"retry: 1000\n\n"
@@ -48,7 +50,8 @@ def coming_back(request: Request) -> Iterator[None]:
     """Let a client of server-sent events come back after a problem with status 503."""
     try:
         yield
-    except ProblemError as error:
+    except (ProblemError, OperationError) as cause:
+        error = problem_of(cause)
         if error.problem.status != 503 or request.method != "GET" or not wants_events(request):
             raise
         raise _PassingError(error) from None
@@ -156,8 +159,8 @@ class Stream(Response):
         correction_ms = self._node.replica.clock_correction_ms
         if correction_ms:
             lines += f"Kv-Clock-Correction: {correction_ms}\r\n"
-        if SIGHT in request:
-            lines += lines_of(request[SIGHT].headers())
+        if SESSION in request:
+            lines += lines_of(request[SESSION].headers())
         if self._is_chunked:
             lines += "Transfer-Encoding: chunked\r\n"
         if request.head.keep_alive and not self.must_close:

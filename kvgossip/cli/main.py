@@ -12,7 +12,6 @@ from importlib import import_module
 from io import TextIOWrapper
 
 from kvgossip import __version__
-from kvgossip.api.release import why_mixed
 from kvgossip.cli.flags.command_words import ALIASES, Parser, arranged, check_known
 from kvgossip.cli.flags.configuration import (
     Found,
@@ -29,6 +28,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import RequestError
 from kvgossip.client.nodes.access import TOKEN_VARIABLE, Access, find_token
 from kvgossip.client.nodes.node_url import without_secrets
+from kvgossip.service.release import why_mixed
 
 GROUPS = {
     "Keys": {

@@ -9,7 +9,6 @@ from kvgossip.client import calls, element_calls, listings
 from kvgossip.client.asking.async_asker import AsyncAsker
 from kvgossip.client.asking.request import Call
 from kvgossip.client.asking.session import Session
-from kvgossip.client.asking.targets import FLAG
 from kvgossip.client.async_collections import AsyncCounter, AsyncMap, AsyncNamed, AsyncSet
 from kvgossip.client.async_handles import iterate
 from kvgossip.client.batch import AsyncBatch
@@ -190,8 +189,8 @@ class AsyncClient:
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        async for item in iterate(self._do, listings.items("kv", prefix, values=FLAG)):
-            yield item["key"], Entry.of_json(item["key"], item).value
+        async for entry in iterate(self._do, listings.stored("kv", prefix, calls.stored_of)):
+            yield entry.key, entry.value
 
     async def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with ``prefix``."""
@@ -348,6 +347,6 @@ class AsyncMv:
 
     async def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        async for item in iterate(self._client._do, listings.items("mv", prefix, values=FLAG)):
-            key = item["key"]
-            yield key, await self.get(key) if "problem" in item else calls.siblings_of(item)
+        async for item in iterate(self._client._do, listings.stored("mv", prefix, calls.stored_of)):
+            siblings = await self.get(item) if isinstance(item, str) else item
+            yield siblings.key, siblings

@@ -3,63 +3,68 @@
 import json
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from kvgossip.client.arguments import duration_text
+from kvgossip.client.asking.operation import Operation
 from kvgossip.client.asking.request import Call, Reply, Request, describe_problem, expect
 from kvgossip.client.asking.targets import key_text
+from kvgossip.client.calls import ELEMENT_NAMES
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
 from kvgossip.client.errors import NotReached, Refused, refused
 from kvgossip.client.values import encode
 
+T = TypeVar("T")
 SMALL_BYTES = 32 << 10
 """The sockets on both sides hold so much, so it can be sent before an answer is read."""
-Reader = Callable[[dict[str, Any]], Any]
+Line = tuple[bytes, Operation]
+"""An operation, and its part of the body of a request."""
 
 
 class Operations:
     """Collects operations in order. An argument of the wrong type raises at once, before anything is sent."""
 
     def __init__(self) -> None:
-        self._lines: list[bytes] = []
-        self._readers: list[Reader] = []
-        self._is_read_only = True
+        self._lines: list[Line] = []
+        self._defaults: dict[int, Any] = {}
+        """Those of the reads, by position."""
 
     def get(self, key: str, default: Any = None) -> Self:
         """Add a read to the batch. Its result is the value, or ``default`` if the key has none."""
-
-        def read(answer: dict[str, Any]) -> Any:
-            return default if answer["status"] == 404 else Entry.of_json(key, answer).value
-
-        return self._add({"op": "get", "key": key_text(key)}, read)
+        self._add(Operation("get", "kv", key_text(key)))
+        self._defaults[len(self) - 1] = default
+        return self
 
     def set(self, key: str, value: object, *, ttl: Duration | None = None, type: str | None = None) -> Self:  # noqa: A002
         """Add a write to the batch, with an optional TTL and content type. Its result is a ``Written``."""
         body, own_type = encode(value)
-        operation: dict[str, Any] = {"op": "put", "key": key_text(key), "type": type or own_type}
-        try:
-            operation["value"] = body.decode()
-        except UnicodeDecodeError:
-            operation["value_base64"] = b64encode(body).decode()
-        return self._add(operation | ({} if ttl is None else {"ttl": _ttl_field(ttl)}), _read_written)
+        duration = None if ttl is None else duration_text("ttl", ttl)  # the node checks its range
+        return self._add(Operation("put", "kv", key_text(key), None, body, type or own_type, duration))
 
     def delete(self, key: str) -> Self:
         """Add a delete to the batch. Its result is a ``Written``."""
-        return self._add({"op": "delete", "key": key_text(key)}, _read_written)
+        return self._add(Operation("delete", "kv", key_text(key)))
 
     def __len__(self) -> int:
         return len(self._lines)
 
-    def _add(self, operation: dict[str, Any], read: Reader) -> Self:
+    def _add(self, operation: Operation) -> Self:
         self._lines.append(line_of(operation))
-        self._readers.append(read)
-        self._is_read_only &= operation["op"] == "get"
         return self
 
     def _call(self, *, raise_errors: bool) -> Call[list[Any]]:
-        readers = list(self._readers)
-        return batch_call(self._lines, readers, raise_errors=raise_errors, may_repeat=self._is_read_only)
+        defaults = dict(self._defaults)
+
+        def values_of(results: list[Any]) -> list[Any]:
+            return [
+                one.value if isinstance(one, Entry) else defaults[index] if one is None else one
+                for index, one in enumerate(results)
+            ]
+
+        return batch_call(
+            self._lines, values_of, raise_errors=raise_errors, may_repeat=len(defaults) == len(self)
+        )
 
 
 class Batch(Operations):
@@ -100,50 +105,63 @@ class AsyncBatch(Operations):
         return await self._do(self._call(raise_errors=raise_errors)) if self._lines else []
 
 
-def line_of(operation: dict[str, Any]) -> bytes:
-    return json.dumps(operation, ensure_ascii=False).encode() + b"\n"
+def line_of(operation: Operation) -> Line:
+    fields: dict[str, Any] = {"op": operation.action, "key": operation.key}
+    if operation.element is not None:
+        fields |= {"kind": operation.kind, ELEMENT_NAMES[operation.kind]: operation.element}
+    if operation.type:
+        try:
+            fields |= {"type": operation.type, "value": operation.body.decode()}
+        except UnicodeDecodeError:
+            fields |= {"type": operation.type, "value_base64": b64encode(operation.body).decode()}
+    if (ttl := operation.duration) is not None:
+        fields["ttl"] = float(ttl) if ttl.replace(".", "", 1).isdecimal() else ttl
+    return json.dumps(fields, ensure_ascii=False).encode() + b"\n", operation
 
 
 def batch_call(
-    lines: Sequence[bytes], readers: Sequence[Reader], *, raise_errors: bool = True, may_repeat: bool = False
-) -> Call[list[Any]]:
-    """Send operations in one request. Each reader turns the response to its line into a result."""
-    headers = {"Content-Type": "application/x-ndjson"}
-    if sum(map(len, lines)) <= SMALL_BYTES:
-        request = Request("POST", "/v1/batch", b"".join(lines), headers, may_repeat=may_repeat)
-    else:
-        request = Request("POST", "/v1/batch", None, headers, parts=list(lines), may_repeat=may_repeat)
+    lines: Sequence[Line],
+    convert: Callable[[list[Any]], T],
+    *,
+    raise_errors: bool = True,
+    may_repeat: bool = False,
+) -> Call[T]:
+    """Send operations in one request. ``convert`` is given the result of each, or its error."""
+    encoded, parts = [line for line, _ in lines], [operation for _, operation in lines]
+    is_small = sum(map(len, encoded)) <= SMALL_BYTES
+    request = Request(
+        "POST",
+        "/v1/batch",
+        b"".join(encoded) if is_small else None,
+        {"Content-Type": "application/x-ndjson"},
+        parts=None if is_small else encoded,
+        may_repeat=may_repeat,
+        operation=Operation("batch", "", "", parts=parts),
+    )
 
-    def read(reply: Reply) -> list[Any]:
-        expect(reply, 200)
-        answers = [json.loads(line) for line in reply.body.splitlines()]
-        found = [_result(answer, readers[answer["line"] - 1]) for answer in answers if "line" in answer]
-        if len(found) < len(readers):
-            raise NotReached(
-                f"the batch response ended early, with {len(found)} of {len(readers)} results",
-                may_be_done=True,
-            )
-        errors = [result for result in found if isinstance(result, Refused)]
+    def finish(results: list[Any]) -> T:
+        errors = [result for result in results if isinstance(result, Refused)]
         if errors and raise_errors:
             raise errors[0]
-        return found
+        return convert(results)
 
-    return Call(request, read)
+    def read(reply: Reply) -> T:
+        expect(reply, 200)
+        answers = [json.loads(line) for line in reply.body.splitlines()]
+        found = [_result(answer, parts[answer["line"] - 1]) for answer in answers if "line" in answer]
+        if len(found) < len(parts):
+            message = f"the batch response ended early, with {len(found)} of {len(parts)} results"
+            raise NotReached(message, may_be_done=True)
+        return finish(found)
 
-
-def _result(answer: dict[str, Any], read: Reader) -> Any:
-    problem = answer.get("problem")
-    if problem is None or answer["status"] == 404:
-        return read(answer)
-    name = str(problem["type"]).removeprefix("/problems/")
-    return refused(describe_problem(problem), status=answer["status"], problem=name)
-
-
-def _ttl_field(ttl: object) -> float | str:
-    """Return a TTL for JSON. The node checks its range, so that only this operation fails."""
-    text = duration_text("ttl", ttl)
-    return float(text) if text.replace(".", "", 1).isdecimal() else text
+    return Call(request, read, finish)
 
 
-def _read_written(answer: dict[str, Any]) -> Written:
-    return Written(answer["status"] == 201, answer.get("etag", ""))
+def _result(answer: dict[str, Any], operation: Operation) -> Entry | Written | Refused | None:
+    problem, status = answer.get("problem"), answer["status"]
+    if problem is not None and status != 404:
+        name = str(problem["type"]).removeprefix("/problems/")
+        return refused(describe_problem(problem), status=status, problem=name)
+    if operation.action != "get":
+        return Written(status == 201, answer.get("etag", ""))
+    return None if status == 404 else Entry.of_json(answer.get("field", operation.key), answer)

@@ -2,23 +2,28 @@
 
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, cast
 
 from kvgossip.client.arguments import duration_text, encode_value, ttl_text
+from kvgossip.client.asking.operation import Operation
 from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
-from kvgossip.client.asking.targets import prefix_target, prefix_text, target_of
+from kvgossip.client.asking.targets import Text, prefix_target, prefix_text, target_of
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Siblings, Written
 from kvgossip.client.errors import InvalidArgument, TooFewCopies
 from kvgossip.client.values import BYTES
 
+ELEMENT_NAMES = {"set": "member", "map": "field"}
+_METHODS = {"put": "PUT", "delete": "DELETE", "add": "POST", "touch": "POST"}
+
 
 def get(key: str, max_staleness: Duration | None) -> Call[Entry | None]:
     staleness = None if max_staleness is None else duration_text("max_staleness", max_staleness)
-    return entry_call(key, target_of("kv", key, {"max-staleness": staleness}))
+    target = target_of("kv", key, {"max-staleness": staleness})
+    return entry_call(key, target, Operation("get", "kv", key, duration=staleness))
 
 
-def entry_call(key: str, target: str) -> Call[Entry | None]:
+def entry_call(key: str, target: str, operation: Operation) -> Call[Entry | None]:
     """Read the value of a key or a field, which the result calls ``key``."""
 
     def read(reply: Reply) -> Entry | None:
@@ -35,7 +40,7 @@ def entry_call(key: str, target: str) -> Call[Entry | None]:
             None if expires is None else int(expires),
         )
 
-    return Call(Request("GET", target), read)
+    return Call(Request("GET", target, operation=operation), read)
 
 
 def put(
@@ -52,9 +57,23 @@ def put(
     repeat: bool = False,
 ) -> Call[Written]:
     body, own_type = encode_value(key, value)
-    headers = {"Content-Type": content_type or own_type} | conditions_of(if_absent, if_match, context)
-    target = target_of(kind, key, {"ttl": ttl_text(ttl), "copies": copies})
-    return Call(Request("PUT", target, body, headers, may_repeat=repeat), read_written)
+    etag, if_absent = etag_of(if_match), if_absent or if_match is None
+    operation = Operation(
+        "put",
+        kind,
+        key,
+        None,
+        body,
+        content_type or own_type,
+        ttl_text(ttl),
+        0,
+        context,
+        etag,
+        if_absent,
+        False,
+        copies,
+    )
+    return Call(request_of(operation, may_repeat=repeat), read_written)
 
 
 def delete(
@@ -68,9 +87,32 @@ def delete(
 ) -> Call[Written]:
     if not isinstance(context, str):  # without a context, all siblings would be deleted
         raise TypeError(f"context must be a string, not {type(context).__name__}")
-    headers = conditions_of(False, if_match, context)
-    target = target_of(kind, key, {"copies": copies})
-    return Call(Request("DELETE", target, None, headers, may_repeat=repeat), read_written)
+    etag = etag_of(if_match)
+    operation = Operation(
+        "delete", kind, key, token=context, if_match=etag, if_absent=if_match is None, copies=copies
+    )
+    return Call(request_of(operation, may_repeat=repeat), read_written)
+
+
+def request_of(operation: Operation, *, may_repeat: bool = False) -> Request:
+    """Return the request for a write of one key, element or TTL."""
+    action, kind, key, element = operation[:4]
+    query: dict[str, object] = {ELEMENT_NAMES.get(kind, ""): element}
+    if action == "add":
+        query["add"] = operation.number
+    query["ttl"], query["copies"] = (
+        operation.duration or ("never" if action == "touch" else None),
+        operation.copies,
+    )
+    headers = {"Content-Type": operation.type} if action == "put" else {}
+    if operation.if_absent:
+        headers["If-None-Match"] = "*"
+    if operation.if_match is not None:
+        headers["If-Match"] = operation.if_match
+    if operation.token:
+        headers["Idempotency-Key" if action == "add" else "Kv-Context"] = operation.token
+    body, target = operation.body if action == "put" else None, target_of(kind, cast(Text, key), query)
+    return Request(_METHODS[action], target, body, headers, may_repeat=may_repeat, operation=operation)
 
 
 def get_siblings(key: str) -> Call[Siblings]:
@@ -80,7 +122,8 @@ def get_siblings(key: str) -> Call[Siblings]:
         expect(reply, 200, 300)
         return Siblings.of_json(key, json.loads(reply.body), reply.context or "")
 
-    return Call(Request("GET", target_of("mv", key), headers={"Accept": "application/json"}), read)
+    headers, operation = {"Accept": "application/json"}, Operation("get", "mv", key)
+    return Call(Request("GET", target_of("mv", key), headers=headers, operation=operation), read)
 
 
 def delete_prefix(kind: str, prefix: str) -> Call[int]:
@@ -88,12 +131,17 @@ def delete_prefix(kind: str, prefix: str) -> Call[int]:
     prefix = prefix_text(prefix)
     if not prefix:
         raise ValueError("an empty prefix would delete every key; pass a non-empty prefix")
-    return number_call(Request("DELETE", prefix_target(kind, prefix)), "deleted")
+    request = Request("DELETE", prefix_target(kind, prefix), operation=Operation("clear", kind, prefix))
+    return number_call(request, "deleted")
 
 
-def siblings_of(item: Mapping[str, Any]) -> Siblings:
-    """An ``mv`` key in a listing with values."""
+def stored_of(item: Mapping[str, Any]) -> Entry | Siblings | str:
+    """Convert an item of a listing with values. For an ``mv`` key that is too large for one, its name."""
     key = item["key"]
+    if "siblings" not in item:
+        return Entry.of_json(key, item)
+    if "problem" in item:
+        return str(key)
     return Siblings(key, tuple(Entry.of_json(key, one) for one in item["values"]), item["context"])
 
 
@@ -105,33 +153,27 @@ def read_written(reply: Reply) -> Written:
     if said is not None:
         copies, members = map(int, said.split("/"))
         if reply.status == 202:
-            raise TooFewCopies(
-                f"too few nodes acknowledged the write in time ({copies} of {members} in the cluster);"
-                " it is stored, and replication continues",
-                copies=copies,
-                members=members,
-            )
+            raise too_few_copies(copies, members)
     return Written(reply.status == 201, headers.get("ETag", ""), copies, reply.context or "")
 
 
-def conditions_of(
-    if_absent: bool, if_match: Entry | Written | str | None, context: str | None
-) -> dict[str, str]:
-    """``if_match`` None: there was nothing to read, so there must be nothing now.
+def too_few_copies(copies: int, members: int) -> TooFewCopies:
+    return TooFewCopies(
+        f"too few nodes acknowledged the write in time ({copies} of {members} in the cluster);"
+        " it is stored, and replication continues",
+        copies=copies,
+        members=members,
+    )
 
-    Raises ``TypeError`` or ``ValueError`` for a condition without an ETag, rather than write unconditionally.
-    """
-    headers = {}
-    if if_absent or if_match is None:
-        headers["If-None-Match"] = "*"
-    if if_match is not None and if_match != "":
-        etag = if_match if isinstance(if_match, str) else getattr(if_match, "etag", None)
-        if not isinstance(etag, str):
-            kind = type(if_match).__name__
-            raise TypeError(f"if_match must be an Entry, a Written, an ETag or None, not {kind}")
-        if not etag:
-            raise InvalidArgument("if_match has no ETag", status=400, problem="bad-precondition")
-        headers["If-Match"] = etag
-    if context:
-        headers["Kv-Context"] = context
-    return headers
+
+def etag_of(if_match: Entry | Written | str | None) -> str | None:
+    """Raises ``TypeError`` or ``ValueError`` for a condition without an ETag, rather than ignore it."""
+    if if_match is None or if_match == "":
+        return None
+    etag = if_match if isinstance(if_match, str) else getattr(if_match, "etag", None)
+    if not isinstance(etag, str):
+        kind = type(if_match).__name__
+        raise TypeError(f"if_match must be an Entry, a Written, an ETag or None, not {kind}")
+    if not etag:
+        raise InvalidArgument("if_match has no ETag", status=400, problem="bad-precondition")
+    return etag

@@ -11,7 +11,6 @@ from kvgossip.client import calls, element_calls, listings
 from kvgossip.client.asking.asker import Asker
 from kvgossip.client.asking.request import Call
 from kvgossip.client.asking.session import Session
-from kvgossip.client.asking.targets import FLAG
 from kvgossip.client.batch import Batch
 from kvgossip.client.collections import Counter, Map, Named, Set
 from kvgossip.client.durations import Duration, seconds_or_forever
@@ -192,8 +191,8 @@ class Client:
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Any]]:
         """Iterate over ``(key, value)`` for the keys that start with ``prefix``, in sorted order."""
-        for item in iterate(self._do, listings.items("kv", prefix, values=FLAG)):
-            yield item["key"], Entry.of_json(item["key"], item).value
+        for entry in iterate(self._do, listings.stored("kv", prefix, calls.stored_of)):
+            yield entry.key, entry.value
 
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with ``prefix``."""
@@ -348,6 +347,6 @@ class Mv:
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Siblings]]:
         """Iterate over ``(key, siblings)`` for the ``mv`` keys that start with ``prefix``, in order."""
-        for item in iterate(self._client._do, listings.items("mv", prefix, values=FLAG)):
-            key = item["key"]
-            yield key, self.get(key) if "problem" in item else calls.siblings_of(item)
+        for item in iterate(self._client._do, listings.stored("mv", prefix, calls.stored_of)):
+            siblings = self.get(item) if isinstance(item, str) else item
+            yield siblings.key, siblings

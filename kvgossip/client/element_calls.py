@@ -8,7 +8,7 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Literal
 
 from kvgossip.client import calls
 from kvgossip.client.arguments import (
@@ -20,17 +20,17 @@ from kvgossip.client.arguments import (
     member_text,
     ttl_text,
 )
+from kvgossip.client.asking.operation import Operation
 from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
 from kvgossip.client.asking.targets import FLAG, Text, key_text, target_of
-from kvgossip.client.batch import batch_call, line_of
-from kvgossip.client.calls import conditions_of, read_written
+from kvgossip.client.batch import Line, batch_call, line_of
+from kvgossip.client.calls import etag_of, read_written, request_of
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
 from kvgossip.client.errors import Conflict
 
 CHANGES_MAX = 500
 """How many elements one request changes. A node accepts twice as many, in at most 1 MiB."""
-RECEIPT = "Idempotency-Key"
 _WHOLE_NUMBER = re.compile(rb"\s*[+-]?[0-9]+\s*")
 _PART_BYTES_MAX = VALUE_BYTES_MAX - len('{"remove":[]}')
 
@@ -48,25 +48,28 @@ def add(
         expect(reply, 200)
         return int(reply.body)
 
-    headers = {} if name is None else {RECEIPT: idempotency_key_text(name)}
-    selected = {parameter: _field(key, field) for parameter, field in element.items()}
-    target = target_of(kind, key, {**selected, "add": int(amount), "ttl": ttl_text(ttl)})
-    return Call(Request("POST", target, None, headers), read)
+    token = None if name is None else idempotency_key_text(name)
+    field = _field(key, element["field"]) if element else None
+    return Call(
+        request_of(
+            Operation("add", kind, key, field, duration=ttl_text(ttl), number=int(amount), token=token)
+        ),
+        read,
+    )
 
 
 def get_number(key: str) -> Call[int]:
     """Read a counter; a missing one is 0. Raises ``Conflict``, as ``add`` does, for any other value."""
     get = calls.get(key, None)
 
-    def read(reply: Reply) -> int:
-        entry = get.read(reply)
+    def finish(entry: Entry | None) -> int:
         if entry is None:
             return 0
         if not _WHOLE_NUMBER.fullmatch(entry.body):
             raise Conflict(f"{key}: the value is not an integer", status=409, problem="not-a-number")
         return int(entry.body)
 
-    return Call(get.request, read)
+    return Call(get.request, lambda reply: finish(get.read(reply)), finish)
 
 
 # -- keys, sets and maps as a whole
@@ -74,34 +77,43 @@ def get_number(key: str) -> Call[int]:
 
 def touch(kind: str, key: str, ttl: Duration | None, if_match: Entry | Written | str = "") -> Call[bool]:
     """Set or remove the TTL. The result is False if there is nothing to renew."""
-    is_never = ttl is None or str(ttl) == "never"
-    target = target_of(kind, key, {"ttl": "never" if is_never else ttl_text(ttl)})
-    headers = conditions_of(False, if_match, None)
-    return Call(Request("POST", target, None, headers, may_repeat=True), _read_is_found)
+    duration = None if str(ttl) == "never" else ttl_text(ttl)
+    operation = Operation(
+        "touch", kind, key, duration=duration, if_match=etag_of(if_match), if_absent=if_match is None
+    )
+    return Call(request_of(operation, may_repeat=True), _read_is_found)
 
 
-def number(kind: str, name: str, question: str) -> Call[int]:
+def number(kind: str, name: str, question: Literal["count", "sum"]) -> Call[int]:
     """Read the ``count`` of the elements, or the ``sum`` of the fields."""
-    return number_call(Request("GET", target_of(kind, name, {question: FLAG})), question)
+    target = target_of(kind, name, {question: FLAG})
+    return number_call(Request("GET", target, operation=Operation(question, kind, name, "")), question)
 
 
 def clear(kind: str, name: Text) -> Call[int]:
     """Delete all elements. The result is how many there were."""
-    return number_call(Request("DELETE", target_of(kind, name)), "deleted")
+    return number_call(
+        Request("DELETE", target_of(kind, name), operation=Operation("clear", kind, name, "")), "deleted"
+    )
 
 
 def delete_if(kind: str, name: str, element: str, etag: str = "*") -> Call[bool]:
     """Delete an element if it has this ETag, or any. The result is False if it did not."""
-    selected = {"member": _member(name, element)} if kind == "set" else {"field": _field(name, element)}
-    headers = {"If-Match": etag.removeprefix("W/") or "*"}  # a compressing proxy weakens ETags
-    return Call(Request("DELETE", target_of(kind, name, selected), None, headers), _read_is_applied)
+    checked = _member(name, element) if kind == "set" else _field(name, element)
+    etag = etag.removeprefix("W/") or "*"  # a compressing proxy weakens ETags
+    operation = Operation("delete", kind, name, checked, if_match=etag, is_optional=True)
+    return Call(request_of(operation), _read_is_applied, bool)
 
 
 # -- sets
 
 
 def has(name: str, member: str) -> Call[bool]:
-    return Call(Request("GET", target_of("set", name, {"member": _member(name, member)})), _read_is_found)
+    member = _member(name, member)
+    request = Request(
+        "GET", target_of("set", name, {"member": member}), operation=Operation("get", "set", name, member)
+    )
+    return Call(request, _read_is_found, bool)
 
 
 def checked_members(name: str, members: Iterable[object]) -> list[str]:
@@ -127,8 +139,7 @@ def add_members(name: str, members: Iterable[object], ttl: Duration | None = Non
     if ttl_s is None:
         return change_members(name, texts, "add", "added")
     target_of("set", name)  # validates the name
-    put = {"op": "put", "kind": "set", "key": name, "ttl": float(ttl_s)}
-    lines = [line_of(put | {"member": text}) for text in texts]
+    lines = [line_of(Operation("put", "set", name, text, duration=ttl_s)) for text in texts]
     return [_put_lines(part, may_repeat=True) for part in _parts(lines)]
 
 
@@ -139,10 +150,17 @@ def remove_members(name: str, members: Iterable[object]) -> list[Call[int]]:
 
 def change_members(name: Text, members: list[str], action: str, counted: str) -> list[Call[int]]:
     """``add`` or ``remove`` validated members. Each result is the field ``counted`` of a response."""
-    target = target_of("set", name)
-    parts = _parts([json.dumps(member).encode() for member in members])
-    bodies = (b'{"%s":[%s]}' % (action.encode(), b",".join(part)) for part in parts)
-    return [number_call(Request("POST", target, body, may_repeat=True), counted) for body in bodies]
+    target, is_add = target_of("set", name), action == "add"
+    lines = [
+        (json.dumps(one).encode(), Operation("put" if is_add else "delete", "set", name, one))
+        for one in members
+    ]
+
+    def count(results: list[Written | None]) -> int:
+        return sum(one is not None and (one.is_new or not is_add) for one in results)
+
+    requests = [_write("POST", target, b'{"%s":[%%s]}' % action.encode(), part) for part in _parts(lines)]
+    return [number_call(one._replace(may_repeat=True), counted)._replace(finish=count) for one in requests]
 
 
 # -- maps
@@ -159,30 +177,31 @@ def is_possible_field(name: str, field: object) -> bool:
 
 
 def get_field(name: str, field: str) -> Call[Entry | None]:
-    return calls.entry_call(field, target_of("map", name, {"field": _field(name, field)}))
+    text = _field(name, field)
+    return calls.entry_call(
+        field, target_of("map", name, {"field": text}), Operation("get", "map", name, text)
+    )
 
 
 def get_fields(name: str, fields: Sequence[str]) -> Call[list[Entry | None]]:
     """Read several fields with their content types, in one request."""
-
-    def read(answer: dict[str, Any]) -> Entry | None:
-        return None if answer["status"] == 404 else Entry.of_json(answer["field"], answer)
-
-    lines = [line_of({"op": "get", "kind": "map", "key": name, "field": field}) for field in fields]
-    return batch_call(lines, [read] * len(lines), may_repeat=True)
+    return batch_call(
+        [line_of(Operation("get", "map", name, field)) for field in fields], list, may_repeat=True
+    )
 
 
 def put_field(name: str, field: str, value: object, ttl: Duration | None) -> Call[Written]:
-    return Call(_field_request(name, field, value, ttl, {}), read_written)
+    return Call(request_of(_put_field(name, field, value, ttl)), read_written)
 
 
 def put_field_if_absent(name: str, field: str, value: object) -> Call[bool]:
     """The result is False if the field exists."""
-    return Call(_field_request(name, field, value, None, {"If-None-Match": "*"}), _read_is_applied)
+    operation = _put_field(name, field, value)._replace(if_absent=True, is_optional=True)
+    return Call(request_of(operation), _read_is_applied, bool)
 
 
 def delete_field(name: str, field: str) -> Call[Written]:
-    return Call(Request("DELETE", target_of("map", name, {"field": _field(name, field)})), read_written)
+    return Call(request_of(Operation("delete", "map", name, _field(name, field))), read_written)
 
 
 def checked_fields(name: str, pairs: Iterable[tuple[object, object]]) -> dict[str, object]:
@@ -200,18 +219,16 @@ def merge(name: str, fields: Mapping[str, object]) -> list[Call[Any]]:
     """
     target, patched, lines = target_of("map", name), [], []
     for field, value in fields.items():
-        body, content_type = encode_value(field, value)
-        piece = _patch_piece(field, value)
+        operation, piece = _put_field(name, field, value), _patch_piece(field, value)
         if piece is not None and len(piece) < _PART_BYTES_MAX:
-            patched.append(piece)
+            patched.append((piece, operation))
         else:
-            put = {"op": "put", "kind": "map", "key": name, "field": field, "type": content_type}
-            lines.append(line_of(put | {"value_base64": b64encode(body).decode()}))
+            lines.append(line_of(operation))
     return [*(_patch(target, part) for part in _parts(patched)), *map(_put_lines, _parts(lines))]
 
 
 def delete_fields(name: str, fields: Iterable[str]) -> list[Call[None]]:
-    pieces = [json.dumps(field).encode() + b":null" for field in fields]
+    pieces = [(json.dumps(one).encode() + b":null", Operation("delete", "map", name, one)) for one in fields]
     return [_patch(target_of("map", name), part) for part in _parts(pieces)]
 
 
@@ -226,12 +243,9 @@ def _member(name: str, member: object) -> str:
     return check_element(name, member_text(member))
 
 
-def _field_request(
-    name: str, field: str, value: object, ttl: Duration | None, headers: dict[str, str]
-) -> Request:
-    target = target_of("map", name, {"field": _field(name, field), "ttl": ttl_text(ttl)})
-    body, content_type = encode_value(field, value)
-    return Request("PUT", target, body, {"Content-Type": content_type, **headers})
+def _put_field(name: str, field: str, value: object, ttl: Duration | None = None) -> Operation:
+    text, duration = _field(name, field), ttl_text(ttl)
+    return Operation("put", "map", name, text, *encode_value(field, value), duration)
 
 
 def _patch_piece(field: str, value: object) -> bytes | None:
@@ -243,25 +257,32 @@ def _patch_piece(field: str, value: object) -> bytes | None:
     return f"{json.dumps(field)}:{json.dumps(value)}".encode()
 
 
-def _patch(target: str, pieces: list[bytes]) -> Call[None]:
-    return Call(Request("PATCH", target, b"{%s}" % b",".join(pieces)), lambda reply: expect(reply, 204))
+def _patch(target: str, lines: list[Line]) -> Call[None]:
+    return Call(_write("PATCH", target, b"{%s}", lines), lambda reply: expect(reply, 204), lambda _: None)
 
 
-def _put_lines(lines: list[bytes], *, may_repeat: bool = False) -> Call[int]:
+def _write(method: str, target: str, frame: bytes, lines: list[Line]) -> Request:
+    """Change several elements in one commit. ``frame`` is the JSON around their pieces."""
+    body = frame % b",".join([piece for piece, _ in lines])
+    return Request(
+        method, target, body, operation=Operation("write", "", "", parts=[one for _, one in lines])
+    )
+
+
+def _put_lines(lines: list[Line], *, may_repeat: bool = False) -> Call[int]:
     """Send puts as a batch. The result is how many elements were new."""
-    batch = batch_call(lines, [lambda answer: answer["status"] == 201] * len(lines), may_repeat=may_repeat)
-    return Call(batch.request, lambda reply: sum(batch.read(reply)))
+    return batch_call(lines, lambda results: sum(one.is_new for one in results), may_repeat=may_repeat)
 
 
-def _parts(pieces: list[bytes]) -> Iterator[list[bytes]]:
+def _parts(lines: list[Line]) -> Iterator[list[Line]]:
     """Group encoded elements so that each group fits into one request."""
-    part: list[bytes] = []
+    part: list[Line] = []
     size = 0
-    for piece in pieces:
+    for piece, operation in lines:
         if part and (len(part) == CHANGES_MAX or size + len(piece) > _PART_BYTES_MAX):
             yield part
             part, size = [], 0
-        part.append(piece)
+        part.append((piece, operation))
         size += len(piece) + 1
     if part:
         yield part

@@ -8,11 +8,20 @@ A listing is an iterator of calls, one for each page. It does no I/O, so all cal
 A cursor is a position that every node understands, so a listing continues where it was after a failover.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, TypeAlias
 
+from kvgossip.client.asking.operation import Operation
 from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
-from kvgossip.client.asking.targets import FLAG, Text, prefix_target, query_of, target_of
+from kvgossip.client.asking.targets import (
+    FLAG,
+    RawText,
+    Text,
+    prefix_target,
+    query_of,
+    read_prefix_text,
+    target_of,
+)
 
 PAGE_MAX = 1_000
 """The longest page that a node returns."""
@@ -25,7 +34,8 @@ Listing: TypeAlias = Iterator[Page]
 def keys(kind: str, prefix: Text = "", *, limit: int | None = None, **parameters: object) -> Listing:
     """List the names of keys, sets or maps. ``parameters``, such as ``start``, are those of docs/HTTP.md."""
     only_names = FLAG if kind in ("kv", "mv") else None
-    return _pages(prefix_target(kind, prefix, {"keys": only_names, **parameters}), "keys", limit)
+    target = prefix_target(kind, prefix, {"keys": only_names, **parameters})
+    return _pages(target, "keys", limit, Operation("names", kind, _checked(prefix)))
 
 
 def items(kind: str, prefix: Text = "", *, limit: int | None = None, **parameters: object) -> Listing:
@@ -33,31 +43,57 @@ def items(kind: str, prefix: Text = "", *, limit: int | None = None, **parameter
     return _pages(prefix_target(kind, prefix, parameters), "items", limit)
 
 
+def stored(kind: str, prefix: str, convert: Callable[[Any], Any]) -> Listing:
+    """List keys with their values. ``convert`` turns a JSON item into an ``Entry`` or ``Siblings``."""
+    target = prefix_target(kind, prefix, {"values": FLAG})
+    return _pages(target, "items", None, Operation("items", kind, _checked(prefix)), convert)
+
+
 def elements(kind: str, name: Text, *, limit: int | None = None) -> Listing:
     """List the members of a set, or the ``(field, value)`` pairs of a map with the values as JSON."""
-    return _pages(target_of(kind, name), "members" if kind == "set" else "fields", limit)
+    operation = Operation("names" if kind == "set" else "items", kind, name, "")
+    return _pages(target_of(kind, name), "members" if kind == "set" else "fields", limit, operation)
 
 
 def count(kind: str, prefix: Text = "", **parameters: object) -> Call[int]:
-    return number_call(Request("GET", prefix_target(kind, prefix, {"count": FLAG, **parameters})), "count")
+    target = prefix_target(kind, prefix, {"count": FLAG, **parameters})
+    return number_call(Request("GET", target, operation=Operation("count", kind, _checked(prefix))), "count")
 
 
-def _pages(target: str, field: str, limit: int | None) -> Listing:
+def _checked(prefix: Text) -> Text:
+    return prefix if isinstance(prefix, RawText) else read_prefix_text(prefix)
+
+
+def _pages(
+    target: str,
+    field: str,
+    limit: int | None,
+    operation: Operation | None = None,
+    convert: Callable[[Any], Any] = lambda item: item,
+) -> Listing:
     """A page may be empty although more follow, if the node found only tombstones."""
     cursor: str | None = None
     listed = 0
 
-    def read(reply: Reply) -> list[Any]:
+    def finish(page: tuple[list[Any], str | None]) -> list[Any]:
         nonlocal cursor, listed
+        cursor, listed = page[1], listed + len(page[0])
+        return page[0]
+
+    def read(reply: Reply) -> list[Any]:
         expect(reply, 200)
         document = reply.json()
-        found, cursor = document[field], document["cursor"]
-        listed += len(found)
-        return list(found.items() if isinstance(found, dict) else found)
+        found = document[field]
+        return finish(
+            ([*map(convert, found.items() if isinstance(found, dict) else found)], document["cursor"])
+        )
 
     start = target + ("&" if "?" in target else "?")
     while limit is None or listed < limit:
         size = PAGE_MAX if limit is None else min(limit - listed, PAGE_MAX)
-        yield Call(Request("GET", start + query_of({"limit": size, "cursor": cursor})), read)
+        step = operation and operation._replace(number=size, token=cursor)
+        yield Call(
+            Request("GET", start + query_of({"limit": size, "cursor": cursor}), operation=step), read, finish
+        )
         if cursor is None:
             return

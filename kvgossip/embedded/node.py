@@ -4,27 +4,46 @@ An embedded node holds a full replica, uses the memory and CPU time of its proce
 suits a few long-lived processes that share little data. Otherwise, run ``kvgossip serve`` and use a client.
 """
 
+import asyncio
+import logging
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
+from copy import copy
 from dataclasses import replace
+from math import inf
 from os import PathLike, getpid
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
-from kvgossip.api.release import why_mixed
-from kvgossip.api.server import start_api
-from kvgossip.client.asking.session import Session
+from kvgossip.client.asking.operation import Operation
+from kvgossip.client.asking.request import Call
+from kvgossip.client.asking.session import SESSION_LOST
 from kvgossip.client.async_client import AsyncClient
+from kvgossip.client.durations import Duration
+from kvgossip.client.entry import Entry
+from kvgossip.client.errors import RequestError
 from kvgossip.client.settings import TIMEOUT_S
-from kvgossip.embedded.inner_asker import InnerAsker
+from kvgossip.embedded import direct
 from kvgossip.embedded.log import EmbeddedLog
 from kvgossip.embedded.places import all_seeds, bind_free_port
+from kvgossip.embedded.results import entry_of, error_of
+from kvgossip.embedded.watching import DirectWatches
+from kvgossip.errors import KvGossipError, TokenError
+from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.member import NODE_NAME_CHARS_MAX
+from kvgossip.ports.client_ports import ClientPorts
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.links.websocket import bind
 from kvgossip.runtime.settings import Settings, default_node_name
+from kvgossip.service import operations
+from kvgossip.service.caller import STALENESS_S_MAX, Caller, parse_seconds
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.release import why_mixed
+from kvgossip.service.sessions import Sessions
 
+T = TypeVar("T")
+POLL_S = 0.01
 NOT_RUNNING = "the node is not running; use it inside its `async with` block"
 
 
@@ -89,7 +108,7 @@ class Node(AsyncClient):
 
         def __getattr__(self, name):
             """What is not there: before the start and after the end, the way to the node."""
-            if name == "_asker":
+            if name in ("_asker", "_caller"):
                 raise RuntimeError(NOT_RUNNING)
             raise AttributeError(
                 f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self
@@ -109,25 +128,22 @@ class Node(AsyncClient):
         async with AsyncExitStack() as ends:
             log = EmbeddedLog(node=settings.node, cluster=settings.cluster, scans_ports=self._scans_ports)
             ends.callback(log.close)
-            listening = bind(Endpoint.parse(settings.listen)) if self._is_served else None
-            if listening is not None:
-                ends.callback(listening.close)
+            ports = ClientPorts(settings.listen if self._is_served else None)
+            ends.push_async_callback(ports.close)
             peer_socket = None
             if settings.peer_listen is None:
                 host = Endpoint.parse(settings.peer_place).host
                 peer_socket = ends.enter_context(bind_free_port(host))
                 settings = replace(settings, peer_listen=str(Endpoint(host, Endpoint.of(peer_socket).port)))
-            bound = None if listening is None else Endpoint.of(listening)
-            node = runtime.Node(settings, log=log, api_bound=bound)
+            node = runtime.Node(settings, log=log, api_bound=ports.http_bound)
             await node.start(peer_socket)
             ends.push_async_callback(node.stop)
-            if listening is not None:
-                api = await start_api(node, listening)
-                ends.push_async_callback(api.close)
+            await ports.serve(node)
+            ends.push_async_callback(ports.close)
             ends.push_async_callback(node.drain)
-            asker = InnerAsker(node, timeout_s=TIMEOUT_S)
-            await asker.wait_ready()
-            self._node, self._asker, self._session = node, asker, Session()
+            await _wait_until_ready(node)
+            self._node, self._asker, self._sessions = node, DirectWatches(node), Sessions(node)
+            self._caller = self._caller_for(node, "")
             self._ends = ends.pop_all()
         return self
 
@@ -142,7 +158,7 @@ class Node(AsyncClient):
         """
         node, self._node = self._node, None
         if node is not None:
-            del self._asker
+            del self._asker, self._caller
             await self._ends.aclose()
             self.unreplicated_writes = node.unreplicated_count
 
@@ -153,6 +169,66 @@ class Node(AsyncClient):
             raise RuntimeError(NOT_RUNNING)
         now = self._node.now()
         return {one.member.name: one.state for one in self._node.replica.members(now)}
+
+    def resume(self, session: str | None = "") -> Self:
+        """Return a client of this node that continues the given session, as ``AsyncClient.resume`` does."""
+        client = copy(self)
+        client._caller = self._caller_for(self._caller.node, session)
+        return client
+
+    @property
+    def session(self) -> str:
+        """The session token, which covers all that was read and written through this object."""
+        return self._caller.token() if self._caller.has_session else ""
+
+    async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
+        caller = self._caller
+        if max_staleness is not None or type(key) is not str or not key or not caller.may_enter():
+            return await super().get_entry(key, max_staleness=max_staleness)
+        try:
+            return entry_of(key, operations.read(caller, make_key(Kind.KV, key.encode())))
+        except KvGossipError as error:
+            raise error_of(error) from None
+
+    async def _do(self, call: Call[T]) -> T:
+        operation = call.request.operation
+        assert operation is not None, "every call of the client has one"
+        try:
+            result = await direct.run(await self._enter(operation), operation)
+        except RequestError:
+            raise
+        except KvGossipError as error:
+            raise error_of(error) from None
+        return cast(T, result) if call.finish is None else call.finish(result)
+
+    async def _enter(self, operation: Operation) -> Caller:
+        """Wait until the node can serve. Like a client, give up a session whose writes do not arrive."""
+        caller, staleness = self._caller, operation.duration if operation.action == "get" else None
+        await _wait_until_ready(caller.node, TIMEOUT_S)
+        staleness_s = (
+            None if staleness is None else parse_seconds("max-staleness", staleness, STALENESS_S_MAX)
+        )
+        try:
+            await caller.enter(staleness_s=staleness_s)
+        except OperationError as error:
+            if error.reason is not Reason.BEHIND:
+                raise
+            logging.getLogger("kvgossip.client").warning(SESSION_LOST)
+            caller = self._caller = self._caller_for(caller.node, "")
+        return caller
+
+    def _caller_for(self, node: runtime.Node, session: str | None) -> Caller:
+        try:
+            return Caller(node, session=None if session is None else self._sessions.read(session))
+        except TokenError:  # it may come from a browser
+            return self._caller_for(node, "")
+
+
+async def _wait_until_ready(node: runtime.Node, limit_s: float = inf) -> None:
+    """A node that has just found others copies their data, and serves nothing meanwhile."""
+    until_s = monotonic() + limit_s
+    while not node.is_ready and monotonic() < until_s:
+        await asyncio.sleep(POLL_S)
 
 
 def _process_name() -> str:

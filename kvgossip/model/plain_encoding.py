@@ -178,17 +178,6 @@ def _decode_sibling(data: bytes, start: int) -> tuple[Sibling, int]:
     return Sibling(dot, checked_stamp(stamp), value), end + length
 
 
-def peek_element(data: bytes) -> Stamp | None:
-    """The stamp of an element with one value that never expires by itself, as nearly all are; None for any
-    other, which has to be decoded. ``data`` is canonical, so there is nothing to check."""
-    if data[0] != ENTRY_FORMAT:
-        return None
-    start = 5 + _DOT.size * int.from_bytes(data[1:5], "big")
-    if data[start : start + 4] != _ONE or data[start + 3 + _MV_SIBLING.size]:
-        return None
-    return Stamp(int.from_bytes(data[start + 20 : start + 28], "big"))
-
-
 def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
     """Dot and stamp of an element with one sibling that never expires by itself, and whether that is a value
     rather than a removal; None for any other element. ``data`` is canonical."""

@@ -490,7 +490,7 @@ class Replica:
     @property
     def clock_correction_ms(self) -> int:
         """What is added to this node's wall clock, because most others' differ from it; usually 0."""
-        return self._clock.correction_ms
+        return self._clock.offsets.correction_ms
 
     @property
     def spared_count(self) -> int:

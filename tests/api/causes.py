@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from kvgossip.api.collections.several import CHANGES_MAX
+from kvgossip.api.collections.bulk import CHANGES_MAX
 from kvgossip.api.port import connection, head_parser
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError, ReadFailedError
@@ -414,7 +414,7 @@ CAUSES = [
         "behind",
         "The node has not yet received all writes that the [session](#sessions) has seen.",
         patch_of(
-            "kvgossip.api.session.Sessions.is_held",
+            "kvgossip.service.sessions.SessionToken.is_held",
             lambda *_: False,
             ask("GET", "/v1/kv/a?max-wait=0", Kv_Session="new"),
         ),
@@ -424,8 +424,8 @@ CAUSES = [
         "stale",
         "The node's data may be older than [`max-staleness`](#bounded-staleness) allows.",
         patch_of(
-            "kvgossip.api.keys.staleness._is_fresh",
-            lambda *_: False,
+            "kvgossip.node.replica.Replica.staleness_ms",
+            lambda *_: None,
             ask("GET", "/v1/kv/a?max-staleness=1&max-wait=0"),
         ),
     ),

@@ -29,8 +29,8 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
+from kvgossip.api.keys.json_lines import LINES_MEDIA
 from kvgossip.api.keys.watch import WAIT_S_MAX
-from kvgossip.api.keys.whole_range import LINES_MEDIA
 from kvgossip.api.stream import EVENTS_MEDIA
 from kvgossip.cli.demo.local_cluster import LocalCluster
 from tests.api.served import OF_THE_CONNECTION

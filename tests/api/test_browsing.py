@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from kvgossip.api.search import browsing, merged_scan
+from kvgossip.service import browsing, merged_scan
 from tests.api.served import Served, memory_node, serving
 from tests.api.trusting_guard import ask, trusting_node
 
@@ -108,7 +108,7 @@ def test_pages_of_any_size_add_up_to_the_sorted_listing(
     """Names come from a tiny alphabet, so that types share names, and zero bytes meet set members."""
     rng = Random(seed)
     monkeypatch.setattr(merged_scan, "STEP_ROWS", 2)
-    monkeypatch.setattr(browsing, "LIST_ROWS_MAX", 9)
+    monkeypatch.setattr(browsing, "PAGE_ROWS_MAX", 9)
     drawn = {("".join(rng.choices("a/\0\1", k=rng.randint(1, 3))), rng.choice(KINDS)) for _ in range(120)}
     keys = sorted((name, kind) for name, kind in drawn if kind in ("kv", "mv") or "\0" not in name)
     rows = [(kind, name, one) for name, kind in keys for one in ("axz" if kind in ("set", "map") else "a")]
@@ -126,7 +126,7 @@ def test_pages_of_any_size_add_up_to_the_sorted_listing(
             assert names(node, prefix=prefix, limit=limit, separator="/") == list(dict.fromkeys(level))
 
 
-@pytest.mark.parametrize(("bound", "most"), [("LIST_ROWS_MAX", 128), ("LIST_BYTES_MAX", 20_000)])
+@pytest.mark.parametrize(("bound", "most"), [("PAGE_ROWS_MAX", 128), ("PAGE_BYTES_MAX", 20_000)])
 def test_a_search_stops_at_its_bound_and_says_how_far_it_came(
     node: Served, monkeypatch: pytest.MonkeyPatch, bound: str, most: int
 ) -> None:
@@ -139,7 +139,7 @@ def test_a_search_stops_at_its_bound_and_says_how_far_it_came(
 
 
 def test_a_page_can_end_among_the_tombstones_of_a_set(node: Served, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(browsing, "LIST_ROWS_MAX", 128)
+    monkeypatch.setattr(browsing, "PAGE_ROWS_MAX", 128)
     store(node, *(line("set", "s", f"{n:03}") for n in range(400)))
     store(node, *(line("set", "s", f"{n:03}", op="delete") for n in range(397)))
     first, *_, last = pages(node)

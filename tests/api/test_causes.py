@@ -9,11 +9,12 @@ import pytest
 from kvgossip.api.batches import batch
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.keys import listing
-from kvgossip.api.keys.ttl import TTL_S_MAX
 from kvgossip.api.routes import openapi
 from kvgossip.api.routes.openapi_parts import HEADERS, PARAMETERS
 from kvgossip.api.routes.table import TABLE
 from kvgossip.model.aggregate import METRICS
+from kvgossip.service import pipeline, ranges
+from kvgossip.service.changes import TTL_S_MAX
 from tests.api.causes import CAUSES, OPERATORS_CAUSES, Cause, table
 from tests.api.served import Served, memory_node, serving
 from tests.docs.markdown import read, rows, section
@@ -68,11 +69,11 @@ def test_the_limits_of_listings_batches_and_expiry_are_on_the_page() -> None:
     for limit in (
         f"{listing.LIST_LIMIT_DEFAULT} keys",
         f"{listing.LIST_LIMIT_MAX:,} at most",
-        f"{listing.LIST_ROWS_MAX:,} rows",
-        f"{listing.LIST_BYTES_MAX >> 20} MiB",
+        f"{ranges.PAGE_ROWS_MAX:,} rows",
+        f"{ranges.PAGE_BYTES_MAX >> 20} MiB",
         f"{batch.LINE_BYTES_MAX >> 20} MiB",
-        f"{batch.LINES_IN_FLIGHT_MAX} lines",
-        f"{batch.BYTES_IN_FLIGHT_MAX >> 20} MiB",
+        f"{pipeline.IN_FLIGHT_MAX} lines",
+        f"{pipeline.BYTES_IN_FLIGHT_MAX >> 20} MiB",
         f"{TTL_S_MAX:,}",
     ):
         assert limit in PAGE, limit

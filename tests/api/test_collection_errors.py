@@ -4,10 +4,11 @@ import json
 
 import pytest
 
-from kvgossip.api.collections import several
+from kvgossip.api.collections import bulk
 from kvgossip.api.collections.counting import names_more_than
 from kvgossip.errors import CorruptRowError
 from kvgossip.node import replica
+from kvgossip.node.reading import range_delete
 from tests.api.served import Served
 from tests.api.test_collections import members, post
 
@@ -52,7 +53,7 @@ def test_a_request_that_was_stored_in_part_says_so(
         return stage_write(staging, write, *rest)
 
     monkeypatch.setattr(replica, "stage_write", fail_for_bob)
-    monkeypatch.setattr(several, "DELETED_TOGETHER", 1)
+    monkeypatch.setattr(range_delete, "ELEMENTS_TOGETHER", 1)
     assert post(served, "/v1/set/part", body, method).problem == "outcome-unknown"
     assert members(served, "part") == ["bob"]
     assert post(served, "/v1/set/part", body, method).problem == "row-unreadable"
@@ -65,7 +66,7 @@ def test_too_many_elements_are_refused_before_the_body_is_parsed(
     repeated = json.dumps({"add": ["ada"] * 3_000 + names}).encode()
     assert post(served, "/v1/set/many", repeated).problem == "too-many-changes"
     assert post(served, "/v1/set/many", json.dumps({"add": ["ada"] * 3_000}).encode()).status == 200
-    monkeypatch.delattr(several, "read_json")
+    monkeypatch.delattr(bulk, "read_json")
     for method, kind, body in (("POST", "set", {"add": names}), ("PATCH", "map", dict.fromkeys(names))):
         assert post(served, f"/v1/{kind}/many", json.dumps(body).encode(), method).status == 413
 

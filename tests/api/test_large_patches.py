@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from kvgossip.api.collections.grouping import REPLACED_BYTES_MAX
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError
 from kvgossip.node import replica
+from kvgossip.service.operations import REPLACED_BYTES_MAX
 from tests.api.served import Served
 from tests.api.test_collection_errors import fill_disk
 from tests.api.test_collections import post
@@ -22,13 +22,13 @@ def store_large_fields(served: Served, name: str) -> str:
 
 
 def record_commits(served: Served, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    sizes, change = [], type(served.node).change
+    sizes, change = [], served.node.begin_writes
 
-    async def recorded(node, changes):
+    def recorded(changes, reply):
         sizes.append(len(changes))
-        return await change(node, changes)
+        change(changes, reply)
 
-    monkeypatch.setattr(type(served.node), "change", recorded)
+    monkeypatch.setattr(served.node, "begin_writes", recorded)
     return sizes
 
 

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.keys import prefix_delete
 from kvgossip.cli.data import rewind
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.service import ranges
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.operations import write_each
 from tests.api.operators.test_backup import until
 from tests.api.served import Served, memory_node, serving
 from tests.api.trusting_guard import ask, trusting_node
@@ -44,13 +45,10 @@ def test_a_delete_by_prefix_is_logged(kind: str) -> None:
 
 
 def test_a_delete_by_prefix_that_fails_midway_is_logged(monkeypatch: pytest.MonkeyPatch) -> None:
-    perform = prefix_delete._perform
+    async def fail_after_one(caller, changes):
+        return [*await write_each(caller, changes[:1]), OperationError(Reason.OVERLOADED, "injected")]
 
-    async def fail_after_one(node, writes, tally, sight) -> None:  # type: ignore[no-untyped-def]
-        await perform(node, writes[:1], tally, sight)
-        raise ProblemError(Problem.OVERLOADED, "injected")
-
-    monkeypatch.setattr(prefix_delete, "_perform", fail_after_one)
+    monkeypatch.setattr(ranges, "write_each", fail_after_one)
     with logging("prefix-deleted") as (served, lines):
         assert ask(served, "write", "DELETE", "/v1/kv?prefix=app/").problem == "outcome-unknown"
     assert [(line["count"], line["outcome"]) for line in lines] == [(1, "incomplete")]

@@ -10,9 +10,9 @@ from multidict import CIMultiDict
 
 from kvgossip.api.http.answer import Answer
 from kvgossip.api.router import Router
-from kvgossip.api.session import Sessions
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.value import Value
+from kvgossip.service.service import Service
 from tests.api.http.test_cost import count_calls
 from tests.api.served import memory_node
 from tests.security.accounts import token, write_accounts
@@ -41,6 +41,7 @@ class HandMade(dict):
     def __init__(self, path, **headers):
         super().__init__()
         self.raw_path = path
+        self.key = make_key(Kind[path[4:6].upper()], path[7:].encode())
         self.headers = CIMultiDict({name.replace("_", "-"): text for name, text in headers.items()}, Host="n")
 
 
@@ -75,7 +76,7 @@ async def count(kind: str, folder: Path) -> int:
             await node.guard.identify("Bearer sesame", HandMade.remote)
         for stored in (Kind.KV, Kind.MV):
             await node.put(make_key(stored, b"k/1"), Value(b"v" * 100))
-        router = Router(node, Sessions(node))
+        router = Router(Service(node))
         path, headers = "/v1/mv/k/1" if "mv" in kind else "/v1/kv/k/1", {}
         if kind == "account":
             headers = {"Authorization": "Bearer sesame"}

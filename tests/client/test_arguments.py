@@ -9,11 +9,11 @@ from decimal import Decimal
 import pytest
 
 from kvgossip import Entry, InvalidArgument, Refused, Written
-from kvgossip.api.keys.ttl import TTL_S_MAX
 from kvgossip.client import arguments, calls, element_calls
 from kvgossip.client.async_collections import AsyncMap, AsyncSet
 from kvgossip.client.collections import Map, Set
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from kvgossip.service.changes import TTL_S_MAX
 from tests.client.conftest import Blocking
 
 GOOD = [f"{number:04}" for number in range(699)]

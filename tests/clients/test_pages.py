@@ -8,9 +8,9 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.api.search import browsing
 from kvgossip.cli.demo.local_cluster import LocalCluster
 from kvgossip.node.replica import Replica
+from kvgossip.service import browsing
 from tests.api.operators.test_lag import BEHIND, STALLED, UNKNOWN
 from tests.api.served import Served, memory_node, serving
 from tests.clients.tab import Tab, open_tab
@@ -430,7 +430,7 @@ def test_a_search_finds_any_part_of_a_name_and_stays_when_a_key_is_chosen(tab: T
 def test_a_search_says_how_far_it_has_come_and_can_be_continued(
     tab: Tab, shop: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(browsing, "LIST_ROWS_MAX", 1)  # each request scans one key
+    monkeypatch.setattr(browsing, "PAGE_ROWS_MAX", 1)  # each request scans one key
     tab.open(page(shop, "#/keys/all//visits"))
     tab.shows("0 matches so far. Scanned 5 keys, up to visits.")
     tab.click("Continue search")

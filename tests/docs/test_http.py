@@ -6,9 +6,9 @@ from pathlib import Path
 
 from kvgossip import config
 from kvgossip.api import connections
-from kvgossip.api.batches import idempotency
 from kvgossip.api.http import body
 from kvgossip.api.port import connection, head_parser
+from kvgossip.service import idempotency
 from tests.api.served import memory_node, serving
 from tests.docs.console import fits
 from tests.docs.markdown import read, rows, scripts, section

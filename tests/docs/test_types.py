@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from kvgossip.api.collections.several import CHANGES_MAX
+from kvgossip.api.collections.bulk import CHANGES_MAX
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.tallies.counted import NUMBER_MAX
 from tests.docs.markdown import read, rows, section

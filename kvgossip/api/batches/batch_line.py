@@ -20,10 +20,12 @@ from kvgossip.api.batches.operation import (
     Touch,
     checked_amount,
     checked_expiry,
-    read_ttl_ms,
+    ttl_text,
 )
 from kvgossip.api.batches.returned_line import ReturnedLine, as_put
 from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.service.changes import parse_ttl_ms
+from kvgossip.service.errors import OperationError
 
 _decode: Callable[[bytes], Get | Changing] = msgspec.json.Decoder(Get | Changing).decode
 _decode_returned: Callable[[bytes], ReturnedLine] = msgspec.json.Decoder(ReturnedLine).decode
@@ -78,7 +80,7 @@ def is_session(raw: bytes) -> bool:
     return isinstance(fields, dict) and fields.keys() == {"session"}
 
 
-def explain(raw: bytes) -> tuple[str | None, ProblemError]:
+def explain(raw: bytes) -> tuple[str | None, Exception]:
     """What is wrong with a line that is not an operation, and its key if it has one."""
     if _is_intricate(raw):
         return _find_name(raw), ProblemError(Problem.BAD_LINE, _explain_intricate(raw))
@@ -94,7 +96,7 @@ def explain(raw: bytes) -> tuple[str | None, ProblemError]:
         if "op" not in fields:
             _check_values(fields)
         _check_fields(fields)
-    except ProblemError as error:
+    except (ProblemError, OperationError) as error:
         return name, error
     has_list = "values" in fields or "siblings" in fields
     detail = (
@@ -181,7 +183,7 @@ def _check_fields(fields: Mapping[str, object]) -> None:
             raise ProblemError(Problem.BAD_LINE, f"{what} has no field {name[:100]!r}; {hint}")
         if name == "ttl":
             if field != "never" or operation is not Touch:
-                read_ttl_ms(field)
+                parse_ttl_ms(ttl_text(field))
         elif name == "add":
             checked_amount(field)
         elif name == "expires_ms":

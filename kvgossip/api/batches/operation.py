@@ -21,18 +21,19 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
-from kvgossip.api.collections.element import NAMES, element_key
-from kvgossip.api.http.body import checked_content_type
+from kvgossip.api.collections.element import element_key
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.keys.ttl import expires_ms_after, parse_ttl_ms
-from kvgossip.config import STAMP_MS_MAX, VALUE_BYTES_MAX
+from kvgossip.api.keys.items import NAMES
+from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import ContextError
 from kvgossip.model.cover import Cover
 from kvgossip.model.ids import Key, Kind, make_key, make_whole
+from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.tokens.context import decode_context
-from kvgossip.model.value import Value
-from kvgossip.node.writing import changes
-from kvgossip.runtime.node import Node
+from kvgossip.node.writing.changes import Change, Write
+from kvgossip.service import changes
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError
 
 KindName = Literal["kv", "mv", "set", "map"]
 _KINDS: dict[str, Kind] = {"kv": Kind.KV, "mv": Kind.MV, "set": Kind.SET, "map": Kind.MAP}
@@ -101,39 +102,39 @@ class Touch(Operation, tag="touch"):
 Changing = Put | Delete | Add | Touch
 
 
-def change_of(node: Node, operation: Changing, key: Key) -> changes.Change:
-    """Raises ``ProblemError``."""
-    if isinstance(operation, Add | Touch):
-        if operation.kind == "mv":
-            raise ProblemError(Problem.BAD_LINE, "mv keys do not support add or touch; use put instead")
-        if isinstance(operation, Add):
-            return changes.Add(key, checked_amount(operation.amount), _ends_ms(node, operation))
-        if operation.ttl is UNSET and operation.expires_ms is UNSET:
-            raise ProblemError(Problem.BAD_LINE, "a touch requires either ttl or expires_ms")
-        return changes.Touch(key, _ends_ms(node, operation))
-    value = None
+def change_of(caller: Caller, operation: Changing, key: Key) -> Change:
+    """Raises ``ProblemError`` or ``OperationError``."""
+    if isinstance(operation, Delete):
+        return Write(key, None, context_of(caller.node.secret, operation, key))
+    now_ms = 0 if operation.ttl is UNSET else caller.wall_ms()
     if isinstance(operation, Put):
-        value = value_of(operation, 0 if operation.ttl is UNSET else node.replica.wall_ms(node.now()))
-    return changes.Write(key, value, context_of(node, operation, key))
+        return write_of(operation, key, now_ms, context_of(caller.node.secret, operation, key))
+    if operation.kind == "mv":
+        raise ProblemError(Problem.BAD_LINE, "mv keys do not support add or touch; use put instead")
+    if isinstance(operation, Add):
+        return changes.increment(key, checked_amount(operation.amount), _expiry_of(operation, now_ms))
+    if operation.ttl is UNSET and operation.expires_ms is UNSET:
+        raise ProblemError(Problem.BAD_LINE, "a touch requires either ttl or expires_ms")
+    return changes.touch(key, _expiry_of(operation, now_ms))
 
 
-def _ends_ms(node: Node, operation: Add | Touch) -> int:
+def _expiry_of(operation: Put | Add | Touch, now_ms: int) -> int:
     if operation.expires_ms is not UNSET:
         return checked_expiry(operation.expires_ms)
     if operation.ttl is UNSET or operation.ttl == "never":
         return 0
-    return expires_ms_after(node.replica.wall_ms(node.now()), read_ttl_ms(operation.ttl))
+    return changes.expiry_after(now_ms, ttl_text(operation.ttl))
 
 
 def checked_amount(amount: object) -> int:
-    """Raises ``ProblemError`` (400) unless this is a whole number that can be added."""
-    if isinstance(amount, int) and not isinstance(amount, bool) and abs(amount) < 10**18:
-        return amount
-    raise ProblemError(Problem.BAD_LINE, "add must be an integer of at most 18 digits")
+    try:
+        return changes.checked_amount(amount)
+    except OperationError as error:
+        raise ProblemError(Problem.BAD_LINE, str(error)) from None
 
 
-def context_of(node: Node, operation: Get | Put | Delete, key: Key) -> Cover | None:
-    """What the client has seen of the key; None without a context. Raises like ``write_of``."""
+def context_of(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -> Cover | None:
+    """What the client has seen of the key; None without a context. Raises ``ProblemError``."""
     if operation.context is UNSET:
         return None
     if operation.kind != "mv":
@@ -141,14 +142,14 @@ def context_of(node: Node, operation: Get | Put | Delete, key: Key) -> Cover | N
             Problem.BAD_CONTEXT, "only mv keys take a causal context; remove the context, or set kind to mv"
         )
     try:
-        return decode_context(node.secret, key, operation.context)
+        return decode_context(secret, key, operation.context)
     except ContextError as error:
         detail = f"{error}; to store a value from another key or cluster, omit the context"
         raise ProblemError(Problem.BAD_CONTEXT, detail) from None
 
 
-def value_of(put: Put, now_ms: int) -> Value:
-    """The value that a put stores; a ``ttl`` begins at ``now_ms``. Raises ``ProblemError``."""
+def write_of(put: Put, key: Key, now_ms: int, context: Cover | None = None) -> Write:
+    """A ``ttl`` starts at ``now_ms``. Raises ``ProblemError`` or ``OperationError``."""
     if put.kind == "set" and put.value is UNSET and put.value_base64 is UNSET:
         put.value = ""  # a member has no value
     if (put.value is UNSET) is (put.value_base64 is UNSET):
@@ -157,28 +158,16 @@ def value_of(put: Put, now_ms: int) -> Value:
     assert isinstance(body, bytes)
     if body and put.kind == "set":
         raise ProblemError(Problem.BAD_LINE, "a set member cannot have a value; use a map instead")
-    if len(body) > VALUE_BYTES_MAX:
-        raise ProblemError(
-            Problem.VALUE_TOO_LARGE,
-            f"the value is {len(body)} bytes long, but the limit is {VALUE_BYTES_MAX}",
-            limit="value_bytes_max",
-            limit_value=VALUE_BYTES_MAX,
-        )
-    content_type = checked_content_type(put.type) if put.type else ""
-    if put.expires_ms is not UNSET:
-        if put.ttl is not UNSET:
-            raise ProblemError(Problem.BAD_LINE, "a put can have ttl or expires_ms, but not both")
-        return Value(body, content_type, checked_expiry(put.expires_ms))
-    if put.ttl is UNSET:
-        return Value(body, content_type)
-    return Value(body, content_type, expires_ms_after(now_ms, read_ttl_ms(put.ttl)))
+    if put.expires_ms is not UNSET and put.ttl is not UNSET:  # releases accept both in an add or a touch
+        raise ProblemError(Problem.BAD_LINE, "a put can have ttl or expires_ms, but not both")
+    return changes.put(key, body, put.type, _expiry_of(put, now_ms), context)
 
 
-def read_ttl_ms(ttl: object) -> int:
-    """Milliseconds of a ``ttl`` that is a JSON number of seconds. Raises ``ProblemError`` (400)."""
+def ttl_text(ttl: object) -> str:
+    """Return a ``ttl`` that is a JSON number of seconds as text. Raises ``ProblemError`` (400)."""
     if not isinstance(ttl, int | float) or isinstance(ttl, bool):
         raise ProblemError(Problem.BAD_TTL, "ttl must be a number of seconds")
-    return parse_ttl_ms(format(Decimal(str(ttl)), "f"))
+    return format(Decimal(str(ttl)), "f")
 
 
 def checked_expiry(expires_ms: object) -> int:

@@ -10,99 +10,43 @@ from binascii import Error as Base64Error
 from math import isfinite
 
 from kvgossip.api.http.answer import Answer, Json
-from kvgossip.api.http.form_hint import add_form_hint
 from kvgossip.api.http.problem import Problem, ProblemError, encode_problem, problem_answer, problem_document
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.keys.adding import add, change_one
-from kvgossip.api.keys.precondition import is_known, read_condition
-from kvgossip.api.keys.shown_type import shown_type
-from kvgossip.api.keys.ttl import read_expiring_value
-from kvgossip.api.keys.written import version_headers
-from kvgossip.api.session import SIGHT
-from kvgossip.model.entry import Entry
-from kvgossip.model.ids import Key, Kind, make_element
-from kvgossip.model.tallies.counted import shown_element
-from kvgossip.model.tallies.end import End
-from kvgossip.model.tallies.end_row import EndRow
+from kvgossip.api.keys import counters_and_ttl, kv, writes
+from kvgossip.api.keys.items import NAMES
+from kvgossip.api.keys.precondition import read_condition
+from kvgossip.model.ids import Key, Kind, kind_of, make_element
 from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import NO_CONDITION, Write
-from kvgossip.runtime.node import Node
+from kvgossip.service import operations
+from kvgossip.service.caller import Caller
 
-NAMES = {Kind.SET: "member", Kind.MAP: "field"}
-"""What an element is called."""
 JSON_TYPE, TEXT_TYPE = "application/json", "text/plain"
 _NOT_FOUND_DETAIL = "the element was removed, has expired, or has not reached this node"
 _NOT_FOUND = encode_problem(problem_document(Problem.NOT_FOUND, _NOT_FOUND_DETAIL))
 
 
-def end_of(node: Node, whole: Key) -> End | None:
-    """When a set or map ends; None if it has no end. Raises ``CorruptRowError``."""
-    entry = node.replica.get(whole)
-    return entry.end if isinstance(entry, EndRow) else None
-
-
-def see(entry: Entry, end: End | None, wall_ms: int) -> Value | None:
-    """What is live of an element whose set or map has this end. The earlier of both ends counts."""
-    assert not isinstance(entry, EndRow)
-    return shown_element(entry, wall_ms, end=end)
-
-
-async def get(node: Node, request: Request, whole: Key, query: Query) -> Answer:
-    """204 for a member that is there; the value of a field as it was sent. Raises ``ProblemError``."""
-    key = _key_of(whole, query)
-    found, wall_ms = node.replica.read(key), node.replica.wall_ms(node.now())
-    seen = None if found is None else see(found[0], end_of(node, whole), wall_ms)
-    sight = request.get(SIGHT)
-    if sight is not None:
-        sight.add(() if found is None else found[0].dots())
-    if found is None or seen is None:
+async def get(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
+    """Return the value of a field, or 204 for a member that is present."""
+    view = operations.read(caller, key_of(whole, query))
+    if view.value is None:
         return problem_answer(Problem.NOT_FOUND, _NOT_FOUND, {})
-    entry, version = found
-    etag, dot = entry.version(version, wall_ms), max(entry.value_dots())
-    headers = version_headers(etag, entry.last_stamp, dot)
-    if seen.expires_ms:
-        headers["Kv-Expires"] = str(seen.expires_ms)
-    condition = read_condition(request.headers)
-    if condition is not NO_CONDITION and is_known(condition, etag):
-        return Answer(304, headers)
-    if whole[0] == Kind.SET:
-        return Answer(204, headers)
-    return Answer(200, {**headers, "Content-Type": shown_type(seen)}, seen.body)
-
-
-async def put(node: Node, request: Request, whole: Key, query: Query) -> Answer:
-    """Add a member, or store a field. Raises ``ProblemError``."""
-    key = _key_of(whole, query)
-    value = await read_expiring_value(node, request, query)
-    if whole[0] == Kind.SET and value.body:
-        detail = "a set member cannot have a value; send an empty body, or use a map"
-        raise ProblemError(Problem.BAD_BODY, detail)
-    if whole[0] == Kind.SET:
-        value = value._replace(content_type="")
-    written = await change_one(node, Write(key, value, condition=read_condition(request.headers)))
-    assert written is not None
-    answer = Answer(
-        201 if written.created else 204, version_headers(written.etag, written.stamp, written.dot)
-    )
-    answer.dot = written.dot
-    return add_form_hint(request, answer)
-
-
-async def delete(node: Node, request: Request, whole: Key, query: Query) -> Answer:
-    """Remove an element, if it is there. Raises ``ProblemError``."""
-    change = Write(_key_of(whole, query), None, condition=read_condition(request.headers))
-    written = await change_one(node, change)
-    if written is None:
-        return Answer(204, {})
-    answer = Answer(204, version_headers(written.etag, written.stamp, written.dot))
-    answer.dot = written.dot
+    answer = kv.show(view, read_condition(request.headers))
+    if whole[0] == Kind.SET and answer.status == 200:
+        return Answer(204, writes.version_lines(view.version, view.stamp, view.dot, view.value.expires_ms))
     return answer
 
 
-async def add_to(node: Node, request: Request, whole: Key, query: Query) -> Answer:
-    """Add to a field. Raises ``ProblemError``."""
-    return await add(node, request, _key_of(whole, query), query)
+async def put(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
+    return await writes.put(caller, request, key_of(whole, query), query, read_condition(request.headers))
+
+
+async def delete(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
+    return await writes.delete(caller, key_of(whole, query), read_condition(request.headers))
+
+
+async def add_to(caller: Caller, request: Request, whole: Key, query: Query) -> Answer:
+    return await counters_and_ttl.add(caller, request, key_of(whole, query), query)
 
 
 # -- JSON
@@ -135,14 +79,14 @@ def to_json(value: Value) -> Json:
         return {"base64": b64encode(value.body).decode()}
 
 
-def from_json(value: Json, expires_ms: int = 0) -> Value:
+def from_json(value: Json) -> Value:
     """The value to store for a JSON value. Raises ``ProblemError`` (400) for an object."""
     if isinstance(value, str):
-        return Value(_encoded(value), TEXT_TYPE, expires_ms)
+        return Value(_encoded(value), TEXT_TYPE)
     if isinstance(value, dict):
         if value.keys() == {"base64"} and isinstance(value["base64"], str):
             try:
-                return Value(b64decode(value["base64"], validate=True), "", expires_ms)
+                return Value(b64decode(value["base64"], validate=True), "")
             except (Base64Error, ValueError):
                 raise ProblemError(
                     Problem.BAD_BODY, "the base64 field is not valid base64 (RFC 4648, section 4)"
@@ -152,7 +96,7 @@ def from_json(value: Json, expires_ms: int = 0) -> Value:
             " store the object as a string"
         )
         raise ProblemError(Problem.BAD_BODY, detail)
-    return Value(json.dumps(value).encode(), JSON_TYPE, expires_ms)
+    return Value(json.dumps(value).encode(), JSON_TYPE)
 
 
 def element_key(whole: Key, name: str) -> Key:
@@ -169,5 +113,5 @@ def _encoded(text: str) -> bytes:
         ) from None
 
 
-def _key_of(whole: Key, query: Query) -> Key:
-    return element_key(whole, query[NAMES[Kind(whole[0])]])
+def key_of(whole: Key, query: Query) -> Key:
+    return element_key(whole, query[NAMES[kind_of(whole)]])

@@ -68,14 +68,6 @@ class Answer(Response):
         """A name that is there already gets a second line."""
         self._headers = self._lines() + lines_of(headers)
 
-    @property
-    def body(self) -> bytes:
-        return self._body
-
-    def header_lines(self) -> str:
-        """Each with its line end."""
-        return self._lines()
-
     def accept(self) -> None:
         """Make this a 202: it was begun, and is not done."""
         self.status = 202
@@ -91,7 +83,7 @@ class Answer(Response):
     def encode(self, *, is_head: bool, connection: str) -> bytes:
         """The whole answer as bytes. ``connection``: the lines that say whether the connection stays open."""
         status, body = self.status, self._body
-        lines = self._lines()
+        lines = self._headers if type(self._headers) is str else self._lines()
         if "\nCache-Control:" not in lines:
             lines += _REVALIDATED_LINE
         length = "" if status in _WITHOUT_LENGTH else f"Content-Length: {len(body)}\r\n"
@@ -119,6 +111,10 @@ def json_answer(document: Json, *, status: int = 200) -> Answer:
     return Answer(
         status, {"Content-Type": "application/json"}, json.dumps(document, indent=2).encode() + b"\n"
     )
+
+
+def json_line(document: Json) -> Answer:
+    return Answer(200, {"Content-Type": "application/json"}, json.dumps(document).encode() + b"\n")
 
 
 class _Date:

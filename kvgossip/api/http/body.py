@@ -1,4 +1,4 @@
-"""What a client sends: a body read up to a limit and a deadline, and its content type.
+"""What a client sends: a body, read up to a limit and a deadline.
 
 A body is read no further than the limit, whatever length the client announced or did not announce. It must
 also keep moving: it has ``BODY_TIMEOUT_S``, and one second more for each ``BODY_BYTES_PER_S_MIN`` bytes that
@@ -11,21 +11,11 @@ from functools import partial
 from kvgossip.api.http.content import BodyError, CutOffError
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.config import CONTENT_TYPE_BYTES_MAX, VALUE_BYTES_MAX
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE, Value
+from kvgossip.config import VALUE_BYTES_MAX
 
 BODY_TIMEOUT_S = 10.0
 BODY_BYTES_PER_S_MIN = 16 << 10
 """A value of 1 MiB over the slowest link that we serve takes 64 s."""
-
-_TOKEN = frozenset("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
-
-
-async def read_value(request: Request) -> Value:
-    """The value in the body of a PUT. Raises ``ProblemError`` if it cannot be stored."""
-    content_type = checked_content_type(request.headers.get("Content-Type", ""))
-    body = await read_body(request, problem=Problem.VALUE_TOO_LARGE, limit="value_bytes_max")
-    return Value(body, content_type)
 
 
 def refuse_encoding(request: Request) -> None:
@@ -51,30 +41,6 @@ def refuse_encoding(request: Request) -> None:
             headers={"Accept-Encoding": "identity"},
             must_close=True,
         )
-
-
-def checked_content_type(text: str) -> str:
-    """The content type to store; empty for the default one. Raises ``ProblemError`` (415)."""
-    if not text or text == DEFAULT_CONTENT_TYPE:
-        return ""
-    if len(text) > CONTENT_TYPE_BYTES_MAX:
-        raise ProblemError(
-            Problem.BAD_CONTENT_TYPE,
-            f"the content type is {len(text)} characters long, but the limit is {CONTENT_TYPE_BYTES_MAX}",
-            limit="content_type_bytes_max",
-            limit_value=CONTENT_TYPE_BYTES_MAX,
-            must_close=True,
-        )
-    main, slash, rest = text.partition("/")
-    sub = rest.partition(";")[0].rstrip(" ")
-    is_well_formed = slash and main and sub and _TOKEN.issuperset(main) and _TOKEN.issuperset(sub)
-    if not (is_well_formed and text.isascii() and text.isprintable()):
-        raise ProblemError(
-            Problem.BAD_CONTENT_TYPE,
-            "the content type must have the form type/subtype, in printable ASCII",
-            must_close=True,
-        )
-    return text
 
 
 async def read_body(

@@ -1,39 +1,28 @@
-"""Which problem a client is answered with when an operation ends with an error."""
+"""Maps the errors of operations to problem documents. Each ``Reason`` has a ``Problem`` of the same name."""
 
-import logging
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.service.errors import Reason, classify
 
-from kvgossip.api.http.problem import BUG_DETAIL, Problem, ProblemError
-from kvgossip.errors import ContextError, KeyNameError, LimitError, ReadFailedError, StoreError, TokenError
-
-_log = logging.getLogger("kvgossip.api")
+_CLOSING = (Reason.NOT_READY, Reason.BAD_CONTENT_TYPE)
+"""These occur before the body is read."""
 
 
 def problem_of(error: Exception, *, what: str = "a request") -> ProblemError:
-    """The problem document for an error. If the client is not at fault, the error is logged too.
-
-    ``what``: what failed, for the log.
-    """
-    match error:
-        case ProblemError():
-            return error
-        case LimitError():
-            return ProblemError(Problem.BAD_KEY, str(error), limit=error.limit, limit_value=error.limit_value)
-        case KeyNameError():
-            return ProblemError(Problem.BAD_KEY, str(error))
-        case ContextError():
-            return ProblemError(Problem.BAD_CONTEXT, str(error))
-        case TokenError():
-            return ProblemError(Problem.BAD_TOKEN, str(error))
-        case ReadFailedError():
-            return ProblemError(Problem.DISK_FAILED, f"{error}; retry, or use another node")
-        case StoreError():
-            _log.error("a read failed", exc_info=error)
-            return ProblemError(
-                Problem.ROW_UNREADABLE,
-                f"{error}; use another node, or stop this one and run `kvgossip repair`",
-            )
-    _log.error("%s failed", what, exc_info=error)
-    return ProblemError(Problem.INTERNAL_ERROR, BUG_DETAIL)
+    """Return the problem for any error. Unless the client is at fault, log that ``what`` failed."""
+    if isinstance(error, ProblemError):
+        return error
+    cause = classify(error, what=what)
+    headers = {"Kv-Context": cause.context} if cause.context else {}
+    if cause.retry_after_s is not None:
+        headers["Retry-After"] = str(cause.retry_after_s)
+    return ProblemError(
+        Problem[cause.reason.name],
+        str(cause),
+        headers=headers,
+        limit=cause.limit,
+        limit_value=cause.limit_value,
+        must_close=cause.reason in _CLOSING,
+    )
 
 
 def drop_tracebacks(error: BaseException | None) -> None:

@@ -8,6 +8,7 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.errors import MAY_LACK_DATA, REFUSES_WRITES
 from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
 
 SILENT_S_MAX = 10.0
 
@@ -38,20 +39,6 @@ async def readyz(node: Node, request: Request) -> Answer:
     if not node.has_joined:
         notes.append("this node has not joined its cluster; see /v1/status for the reason\n")
     return _ok("".join(notes))
-
-
-def check_ready(node: Node) -> None:
-    """Raise ``ProblemError`` (503) while the node starts, stops, or catches up with the others."""
-    why_not = why_not_ready(node)
-    if why_not is not None:
-        raise ProblemError(Problem.NOT_READY, f"the node {why_not}; try another node", must_close=True)
-
-
-def why_not_ready(node: Node) -> str | None:
-    """What a node does that serves no clients; None if it is ready."""
-    if node.is_ready:
-        return None
-    return node.replica.why_incomplete if node.replica.is_catching_up else "is starting or stopping"
 
 
 def _ok(note: str = "") -> Answer:

@@ -2,9 +2,9 @@
 
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.seconds import read_seconds
+from kvgossip.service.caller import WAIT_S
 
 PARAMETER = "max-wait"
-WAIT_S = 1.0
 WAIT_S_MAX = 60.0
 
 

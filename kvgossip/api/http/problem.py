@@ -91,7 +91,7 @@ class Problem(Enum):
 
 
 RETRY_AFTER_S = 1
-BUG_DETAIL = "this is a bug; see the node's log for details"
+_CHALLENGES = ('Basic realm="kvgossip", charset="UTF-8"', 'Bearer realm="kvgossip"')
 _RETRIED = frozenset(
     {
         Problem.NOT_READY,
@@ -127,7 +127,10 @@ class ProblemError(Exception):
 
     def answer(self) -> Answer:
         body = encode_problem(self.document)
-        return problem_answer(self.problem, body, self.headers, must_close=self.must_close)
+        answer = problem_answer(self.problem, body, self.headers, must_close=self.must_close)
+        for challenge in _CHALLENGES if self.problem is Problem.UNKNOWN_ACCOUNT else ():
+            answer.add_headers({"WWW-Authenticate": challenge})  # some clients read only one per line
+        return answer
 
 
 def problem_document(

@@ -8,8 +8,6 @@ answer is 202, and the write goes on spreading.
 """
 
 from kvgossip.api.http.answer import Answer, Json, Response, json_answer
-from kvgossip.api.http.health import check_ready
-from kvgossip.api.http.max_wait import read_max_wait
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
@@ -17,31 +15,17 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.dot import parse_dot
 from kvgossip.model.ids import format_id
 from kvgossip.node.contract.status import MemberCopy
-from kvgossip.node.copies import Goal, Part
+from kvgossip.node.copies import Goal
 from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
+from kvgossip.service.changes import parse_copies
 
 PARAMETER = "copies"
 HEADER = "Kv-Copies"
-COUNT_DIGITS_MAX = 6
-_PARTS = {part.value: part for part in Part}
-_ZONE = "zone:"
 
 
-def read_goal(query: Query) -> tuple[Goal, float] | None:
-    """How far a write must come, and how many seconds to wait for that. Raises ``ProblemError`` (400)."""
-    text = query.get(PARAMETER)
-    if text is None:
-        return None
-    wait_s = read_max_wait(query)
-    if text in _PARTS:
-        return Goal(_PARTS[text]), wait_s
-    if text.startswith(_ZONE) and len(text) > len(_ZONE):
-        return Goal(1, text.removeprefix(_ZONE)), wait_s
-    if text.isascii() and text.isdigit() and len(text) <= COUNT_DIGITS_MAX and int(text):
-        return Goal(int(text)), wait_s
-    raise ProblemError(
-        Problem.BAD_PARAMETER, "copies must be a positive number of nodes, majority, all or zone:NAME"
-    )
+def read_goal(query: Query) -> Goal | None:
+    return parse_copies(query[PARAMETER]) if PARAMETER in query else None
 
 
 async def wait_for_copies(node: Node, answer: Response, goal: Goal, wait_s: float) -> None:

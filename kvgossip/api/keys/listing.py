@@ -1,100 +1,61 @@
-"""``GET /v1/kv`` and ``/v1/mv``: the keys of a kind in order of their bytes, page by page.
+"""``GET /v1/kv`` and ``/v1/mv``: the keys of a kind in byte order, as a page, a count or a stream."""
 
-A page is a walk from a position (``api/keys/walk.py``). Keys that are deleted or have expired are skipped. A
-page ends at its limit, or when it has walked far enough, so it may be short or even empty: only the absence
-of a cursor ends a listing. Pages are not a snapshot: each shows what is there when it is read.
-
-Two other answers are for the whole range at once: its count, and a stream (``api/keys/whole_range.py``). A
-third one never ends (``api/keys/watch.py``).
-"""
-
-import asyncio
 import json
-from dataclasses import dataclass, field
+from collections.abc import Collection
 
-from kvgossip.api.http.answer import Answer, Response
+from kvgossip.api.http.answer import Answer, Json, Response, json_line
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
-from kvgossip.api.keys import whole_range
-from kvgossip.api.keys.shown import Shown, read_shown
-from kvgossip.api.keys.walk import BOUNDS, Walk, bytes_read, read_walk
-from kvgossip.model.ids import Kind
-from kvgossip.runtime.node import Node
+from kvgossip.api.keys import items, json_lines
+from kvgossip.model.ids import Key, kind_of, name_of
+from kvgossip.node.reading.view import View
+from kvgossip.service import ranges
+from kvgossip.service.caller import Caller
 
 PARAMETERS = (
-    *BOUNDS,
-    "limit",
-    "reverse",
-    "cursor",
-    "keys",
-    "values",
-    "separator",
-    "count",
-    "watch",
-    "wait",
-    "token",
-    "only-new",
+    *("prefix", "start", "end", "limit", "reverse", "cursor", "keys", "values", "separator", "count"),
+    *("watch", "wait", "token", "only-new"),
 )
 LIST_LIMIT_DEFAULT = 100
 LIST_LIMIT_MAX = 1_000
-LIST_ROWS_MAX = 20_000
-"""Rows that one page walks over: half a second."""
-LIST_BYTES_MAX = 64 << 20
-"""Bytes of values that one page reads."""
-LIST_VALUES_BYTES_MAX = 4 << 20
-"""A page with values ends once it shows this many bytes of them."""
+PAGE_HEADERS = {"Content-Type": "application/json", "Vary": "Accept"}
 
 
-@dataclass(slots=True)
-class _Page:
-    """What one answer shows."""
+async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
+    is_count, is_stream = read_flag(query, "count"), json_lines.is_wanted(request)
+    if is_count:
+        _refuse(query, ("limit", "separator"), "count")
+    elif is_stream:
+        _refuse(query, ("limit",), json_lines.LINES_MEDIA)
+    keys_only, has_values = _read_format(query)
+    scan = ranges.scan_keys(
+        caller,
+        kind_of(prefix),
+        name_of(prefix),
+        start=query.get("start", "").encode(),
+        end=query["end"].encode() if "end" in query else None,
+        reverse=read_flag(query, "reverse"),
+        separator=query.get("separator", "").encode(),
+        only_conflicts=read_flag(query, "conflicts"),
+    )
+    ranges.resume(scan, query.get("cursor"))
 
-    limit: int
-    items: list[bytes] = field(default_factory=list)
-    """As JSON."""
-    values_bytes: int = 0
+    def describe(view: View) -> Json:
+        if keys_only:
+            return (scan.group_of(view.key) or view.key)[1:].decode()
+        return items.describe_with_values(caller.node.secret, view) if has_values else items.describe(view)
 
-    @property
-    def is_full(self) -> bool:
-        return len(self.items) == self.limit or self.values_bytes >= LIST_VALUES_BYTES_MAX
-
-
-async def get(node: Node, request: Request, kind: Kind, query: Query) -> Response:
-    """A page, the number of keys, or a stream."""
-    if read_flag(query, "count"):
-        return await whole_range.count(node, request, kind, query)
-    if whole_range.is_wanted(request):
-        return await whole_range.stream(node, request, kind, query)
-    walk, shown = read_walk(request, kind, query), read_shown(query)
-    page = _Page(read_limit(query))
-    more = await _fill(node, walk, shown, page)
-    name = b"keys" if shown.keys_only else b"items"
-    cursor = json.dumps(walk.cursor() if more else None).encode()
-    body = b'{"%b": [%b], "cursor": %b}\n' % (name, b", ".join(page.items), cursor)
-    return Answer(200, {"Content-Type": "application/json", "Vary": "Accept"}, body)
-
-
-async def _fill(node: Node, walk: Walk, shown: Shown, page: _Page) -> bool:
-    """Fill a page. True if there may be more keys after it."""
-    now_ms = node.replica.wall_ms(node.now())
-    rows_left, bytes_left = LIST_ROWS_MAX, LIST_BYTES_MAX
-    for rows in walk.steps(node):
-        for row in rows:
-            key, entry, _ = row
-            size = bytes_read(entry)
-            if walk.holds(key) and shown.has(entry, now_ms):
-                if page.is_full:
-                    return True
-                page.items.append(shown.take(node.secret, walk, row, now_ms))
-                page.values_bytes += size if shown.has_values else 0
-            bytes_left -= size
-        rows_left -= len(rows)
-        if rows_left <= 0 or bytes_left <= 0:
-            walk.end_step(rows)
-            return True
-        await asyncio.sleep(0)
-    return False
+    if is_count:
+        return json_line({"count": await ranges.count(caller, scan)})
+    if is_stream:
+        return await json_lines.stream(caller, request, scan, describe)
+    # Each item is encoded by itself, because a whole page of values would delay other requests.
+    found, cursor = await ranges.read_page(
+        caller, scan, read_limit(query), lambda view: json.dumps(describe(view)), has_values=has_values
+    )
+    body = f'{{"{"keys" if keys_only else "items"}": [{", ".join(found)}], "cursor": {json.dumps(cursor)}}}\n'
+    return Answer(200, PAGE_HEADERS, body.encode())
 
 
 def read_limit(query: Query) -> int:
@@ -108,3 +69,22 @@ def read_limit(query: Query) -> int:
             limit_value=LIST_LIMIT_MAX,
         )
     return int(text)
+
+
+def _read_format(query: Query) -> tuple[bool, bool]:
+    keys_only, has_values = read_flag(query, "keys"), read_flag(query, "values")
+    if keys_only and has_values:
+        detail = "keys and values cannot be combined; use keys for names only, or values for names and values"
+        raise ProblemError(Problem.BAD_PARAMETER, detail)
+    if "separator" in query and not (keys_only and query["separator"]):
+        detail = "separator requires keys and must not be empty, as in keys&separator=/"
+        raise ProblemError(Problem.BAD_PARAMETER, detail)
+    return keys_only, has_values
+
+
+def _refuse(query: Query, names: Collection[str], answer: str) -> None:
+    """Reject a parameter that would be ignored."""
+    for name in names:
+        if name in query:
+            detail = f"{name} applies only to paginated listings, but {answer} covers all keys; remove {name}"
+            raise ProblemError(Problem.BAD_PARAMETER, detail)

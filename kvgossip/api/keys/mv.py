@@ -6,27 +6,26 @@ sends it with its next request for the key, also with a read. An answer that sho
 the context that the client sent, if any.
 """
 
-from kvgossip.api.http.answer import Answer, Response
-from kvgossip.api.http.form_hint import add_form_hint
-from kvgossip.api.http.problem import Problem, ProblemError, problem_answer
+from kvgossip.api.http.answer import Answer, Response, lines_of
+from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.keys import writes
 from kvgossip.api.keys.accept import Form, choose_form
 from kvgossip.api.keys.form_tag import demand_of_read, demand_of_write, tag_of
-from kvgossip.api.keys.kv import NOT_FOUND_BODY
+from kvgossip.api.keys.kv import not_found
 from kvgossip.api.keys.precondition import is_known, read_condition
-from kvgossip.api.keys.shown_type import shown_type
 from kvgossip.api.keys.siblings import Parts, send_parts, show_siblings
-from kvgossip.api.keys.ttl import expiry_header, read_expiring_value
-from kvgossip.api.keys.written import answer_write, context_header, version_headers
 from kvgossip.model.cover import Cover
-from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Key
-from kvgossip.model.mv import MvEntry
 from kvgossip.model.secret import ClusterSecret
+from kvgossip.model.stamp import format_stamp
 from kvgossip.model.tokens.context import decode_context, encode_context
+from kvgossip.node.reading.content_type import shown_type
+from kvgossip.node.reading.view import View
 from kvgossip.node.writing.changes import NO_CONDITION, Condition
-from kvgossip.runtime.node import Node
+from kvgossip.service import operations
+from kvgossip.service.caller import Caller
 
 CACHING = {"Vary": "Accept, Kv-Context", "Cache-Control": "private, no-cache"}
 """An answer holds what one client has seen, so a cache must not give it to another."""
@@ -37,99 +36,78 @@ _CONTEXTS: dict[tuple[bytes, Key, str], str] = {}
 """What a client has seen that was shown a version of a key."""
 
 
-async def get(node: Node, request: Request, key: Key, found: tuple[Entry, str] | None) -> Response:
-    answer = show(node, request, key, found, read_condition(request.headers))
-    if isinstance(answer, Answer):
-        return answer
-    return await send_parts(node, request, answer)
+async def get(caller: Caller, request: Request, key: Key, query: Query) -> Response:
+    answer = show(caller.node.secret, request, operations.read(caller, key), read_condition(request.headers))
+    return answer if isinstance(answer, Answer) else await send_parts(caller.node, request, answer)
 
 
-def show(
-    node: Node, request: Request, key: Key, found: tuple[Entry, str] | None, condition: Condition
-) -> Answer | Parts:
-    """The answer to a GET or HEAD, by the entry and its version.
-
-    Raises ``ProblemError`` or ``ContextError``.
-    """
-    sent = request.headers.get("Kv-Context")
-    if found is None:
-        return problem_answer(Problem.NOT_FOUND, NOT_FOUND_BODY, _returned(node, key, sent) | CACHING)
-    entry, version = found
-    assert isinstance(entry, MvEntry)  # the kind is part of the key
-    expires = any(sibling.value is not None and sibling.value.expires_ms for sibling in entry.siblings)
-    wall_ms = node.replica.wall_ms(node.now()) if expires else 0  # without an expiry the time changes nothing
-    live, etag = entry.live(wall_ms), entry.version(version, wall_ms) if expires else version
-    headers = {"Kv-Context": _seen(node.secret, key, entry, version, sent), **CACHING}
-    if entry.siblings:
-        shown = live or entry.siblings
-        latest = shown[0] if len(shown) == 1 else max(shown, key=lambda sibling: sibling.stamp)
-        headers |= version_headers(etag, latest.stamp, latest.dot)
-    if not live:
-        if entry.is_tombstone:
-            headers["Kv-Deleted"] = "true"
-        return problem_answer(Problem.NOT_FOUND, NOT_FOUND_BODY, headers)
-    values = [sibling.value for sibling in live if sibling.value is not None]
-    types = [shown_type(value) for value in values]
+def show(secret: ClusterSecret, request: Request, view: View, condition: Condition) -> Answer | Parts:
+    """Return the response to a GET or HEAD. Raises ``ProblemError`` or ``ContextError``."""
+    sent, value = request.headers.get("Kv-Context"), view.value
+    headers = context_headers(secret, view.key, view.context, view.version, sent) | CACHING
+    if value is None:
+        return not_found(view, lines_of(headers))
+    types = [shown_type(one) for one in view.values]
     form = choose_form(request, types)
-    tag = tag_of(etag, form, is_single=len(values) == 1)
-    headers["ETag"] = f'"{tag}"'
-    value = values[0]
-    if len(values) == 1 and value.expires_ms:
-        headers |= expiry_header(value)
+    tag = tag_of(view.version, form, is_single=len(types) == 1)
+    headers |= {"ETag": f'"{tag}"', "Kv-Stamp": format_stamp(view.stamp), "Kv-Dot": str(view.dot)}
+    if len(types) == 1 and value.expires_ms:
+        headers["Kv-Expires"] = str(value.expires_ms)
     if condition is not NO_CONDITION:
         try:
-            if is_known(demand_of_read(condition, etag, tag), etag):
+            if is_known(demand_of_read(condition, view.version, tag), view.version):
                 return Answer(304, headers)
         except ProblemError as error:
-            error.headers = _returned(node, key, sent)
+            error.headers = context_headers(secret, view.key, None, "", sent)
             raise
     if form is not Form.AS_IT_IS:
-        return show_siblings(live, form, headers)
+        return show_siblings(view.siblings, form, headers)
     headers["Content-Type"] = types[0]
     return Answer(200, headers, value.body)
 
 
-async def put(node: Node, request: Request, key: Key, query: Query) -> Answer:
-    context = read_context(node, request, key)
-    condition = demand_of_write(read_condition(request.headers))
-    value = await read_expiring_value(node, request, query)
-    result = await node.put(key, value, context, condition=condition)
-    return add_form_hint(request, answer_write(node.secret, key, result, is_put=True))
+async def put(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
+    context = read_context(caller.node.secret, request, key)
+    return await writes.put(
+        caller, request, key, query, demand_of_write(read_condition(request.headers)), context
+    )
 
 
-async def delete(node: Node, request: Request, key: Key, query: Query) -> Answer:
-    context = read_context(node, request, key)
-    condition = demand_of_write(read_condition(request.headers))
-    result = await node.delete(key, context, condition=condition)
-    return answer_write(node.secret, key, result, is_put=False)
+async def delete(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
+    context = read_context(caller.node.secret, request, key)
+    return await writes.delete(caller, key, demand_of_write(read_condition(request.headers)), context)
 
 
-def read_context(node: Node, request: Request, key: Key) -> Cover | None:
+def read_context(secret: ClusterSecret, request: Request, key: Key) -> Cover | None:
     """What the client has seen of the key; None if it sent no context. Raises ``ContextError``."""
     text = request.headers.get("Kv-Context")
-    return None if text is None else decode_context(node.secret, key, text)
+    return None if text is None else decode_context(secret, key, text)
 
 
-def _returned(node: Node, key: Key, sent: str | None) -> dict[str, str]:
-    """The context that the client sent, for an answer that shows nothing. Raises ``ContextError``."""
-    return {} if sent is None else context_header(node.secret, key, decode_context(node.secret, key, sent))
+def context_headers(
+    secret: ClusterSecret, key: Key, cover: Cover | None, version: str, sent: str | None
+) -> dict[str, str]:
+    """The context of a client that sent one, or none, and is shown ``cover``. Raises ``ContextError``.
 
-
-def _seen(secret: ClusterSecret, key: Key, entry: MvEntry, version: str, sent: str | None) -> str:
-    """The context of a client that sent one, or none, and is shown ``entry``. Raises ``ContextError``.
-
-    A version is read more often than once, and most clients send the context that they got with it. So the
-    contexts of the latest versions are kept.
+    A version is read more than once, and most clients send back the context that they got with it, so the
+    contexts of the latest versions are cached.
     """
+    if cover is None:
+        if sent is None:
+            return {}
+        return {"Kv-Context": encode_context(secret, key, decode_context(secret, key, sent))}
     name = secret.context_key, key, version
     text = _CONTEXTS.get(name)
     if text is None:
-        text = encode_context(secret, key, entry.cover)
+        text = encode_context(secret, key, cover)
         if len(text) <= KEPT_CHARS_MAX:
             if len(_CONTEXTS) >= KEPT_MAX:
                 _CONTEXTS.clear()
             _CONTEXTS[name] = text
-    if sent is None or sent == text:
-        return text
-    seen = entry.cover.join(decode_context(secret, key, sent))
-    return text if seen is entry.cover else encode_context(secret, key, seen)
+    if (
+        sent is not None
+        and sent != text
+        and (seen := cover.join(decode_context(secret, key, sent))) is not cover
+    ):
+        text = encode_context(secret, key, seen)
+    return {"Kv-Context": text}

@@ -12,7 +12,6 @@ from typing import NamedTuple
 from kvgossip.api.http.answer import Answer, Json, Response
 from kvgossip.api.http.request import Request
 from kvgossip.api.keys.accept import JSON, MULTIPART, Form
-from kvgossip.api.keys.ttl import expiry_header
 from kvgossip.api.stream import Stream
 from kvgossip.model.mv import Sibling
 from kvgossip.model.stamp import format_stamp
@@ -81,7 +80,7 @@ def _parts(live: tuple[Sibling, ...], boundary: str) -> Iterator[bytes]:
             "Content-Type": value.content_type or DEFAULT_CONTENT_TYPE,
             "Kv-Stamp": format_stamp(sibling.stamp),
             "Kv-Dot": str(sibling.dot),
-            **expiry_header(value),
+            **({"Kv-Expires": str(value.expires_ms)} if value.expires_ms else {}),
         }
         head = "".join(f"{name}: {text}\r\n" for name, text in headers.items())
         yield f"--{boundary}\r\n{head}\r\n".encode() + value.body + b"\r\n"

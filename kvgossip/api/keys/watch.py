@@ -25,37 +25,32 @@ Source: WHATWG HTML, "Server-sent events".
 
 import asyncio
 import json
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import NamedTuple
 
-from kvgossip.api.access import Permit, permit_of
 from kvgossip.api.http.answer import Answer, Json, Response
 from kvgossip.api.http.errors import problem_of
-from kvgossip.api.http.health import check_ready
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.seconds import read_seconds
-from kvgossip.api.keys.item import describe_with_values, live_values
-from kvgossip.api.keys.walk import bytes_read
-from kvgossip.api.keys.whole_range import LINES_MEDIA
+from kvgossip.api.keys.items import NAMES, describe_with_values, names_of
+from kvgossip.api.keys.json_lines import LINES_MEDIA
 from kvgossip.api.stream import EVENTS_MEDIA, RETRY, Stream, coming_back, wants_events
 from kvgossip.errors import StoreError, TokenError
-from kvgossip.model.ids import Key, Kind, is_element, name_of, whole_of
+from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_element, name_of
 from kvgossip.model.stamp import format_stamp
-from kvgossip.model.tallies.end_row import EndRow
-from kvgossip.model.tokens.seen import Seen, decode_token, encode_token
-from kvgossip.node.watches.watch import UNKNOWN, ShownKey, Step, Target, expiries
-from kvgossip.runtime.key_feed import Follower
+from kvgossip.node.watches.watch import Target
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.runtime.node import Node
+from kvgossip.service import watching
+from kvgossip.service.caller import Caller
+from kvgossip.service.watching import Event, Watcher
 
 PARAMETERS = ("watch", "wait", "token", "only-new", "keys")
 """Those that a single key takes. Many keys take a prefix, too."""
 WAIT_S_MAX = 300
-MARK_S = 15.0
-"""How long a stream is silent at most: less than the time-out of the usual proxies."""
 PAGE_BYTES_MAX = 4 << 20
 """An answer to a client that waits ends once it has this many bytes."""
 WHOLE_PAGE_BYTES_MAX = 64 << 10
@@ -66,10 +61,6 @@ PIECE_BYTES = 16 << 10
 """The most that one watch copies for its own connection."""
 _BEGINNING = b'{"event": "'
 _PAGE_HEADERS = {"Content-Type": "application/json", "Cache-Control": "no-store"}
-
-
-Describe = Callable[[Node, ShownKey, int], dict[str, Json] | None]
-"""The event of a change at this time; None if nothing has changed for a reader."""
 
 
 class _Event(NamedTuple):
@@ -92,80 +83,40 @@ class _Event(NamedTuple):
         return self.fields, b"%b}%b" % (token, end)
 
 
-class _Shown:
-    """The events of one client, and its token."""
+class _Source:
+    """Encodes the events of one watch."""
 
-    def __init__(
-        self, node: Node, token: str, *, keys_only: bool, only_new: bool, describe: Describe | None
-    ) -> None:
-        self.token = token
-        self.only_new = only_new
-        """Leave out what comes until the client holds what the node holds."""
-        self._node = node
+    def __init__(self, node: Node, watcher: Watcher, *, keys_only: bool) -> None:
+        self.node = node
+        self.watcher = watcher
         self._keys_only = keys_only
-        self._describe_other = describe
-        self._was_present = False
 
-    def events(self, step: Step) -> list[_Event]:
-        """The events of a step, each with the token that it leaves the client with."""
-        events: list[_Event] = []
-        if step.anew:
-            self.token, self._was_present = "", False
-            if not self.only_new:
-                events.append(_Event.of({"event": "reset", "reason": step.anew}, None))
-        replica = self._node.replica
-        now_ms = replica.wall_ms(self._node.now())
-        tokens, self.token = step.tokens(self._node.secret, replica.frontier, self.token, replica.checkpoints)
-        for change, token in zip(() if self.only_new else step.changes, tokens, strict=not self.only_new):
-            fields = self._encode(change, now_ms)
-            if fields:
-                events.append(_Event(fields, token))
-        if step.is_present and not self._was_present:
-            self._was_present, self.only_new = True, False
-            events.append(_Event.of({"event": "present"}, self.token))
-        return events
+    async def next(self, timeout_s: float) -> list[_Event] | None:
+        events = await self.watcher.next_events(timeout_s)
+        return None if events is None else [_Event(self._encode(event), event.token) for event in events]
 
-    def mark(self, seen: Seen) -> None:
-        replica = self._node.replica
-        self.token = encode_token(self._node.secret, seen, replica.frontier, replica.checkpoints)
-
-    def _encode(self, change: ShownKey, now_ms: int) -> bytes:
-        """The fields of the event of a change; empty if it has none."""
-
+    def _encode(self, event: Event) -> bytes:
         def encode() -> bytes:
-            fields = self._describe(change, now_ms)
-            return b"" if fields is None else _encode_fields(fields)
+            return _encode_fields(self._describe(event))
 
-        if self._keys_only or change.entry is None or bytes_read(change.entry) < SHARED_BYTES_MIN:
+        view = event.view
+        if self._keys_only or view is None or view.size < SHARED_BYTES_MIN:
             return encode()
-        return self._node.streams.share(self._identify(change, now_ms), encode)
+        expiries = tuple(value.expires_ms for value in view.values)  # a version does not cover a reset TTL
+        return self.node.streams.share((view.key, view.version, event.stamp, view.end, expiries), encode)
 
-    def _identify(self, change: ShownKey, now_ms: int) -> Hashable:
-        """All that the event of a change depends on. A version covers neither renewals nor the time."""
-        key, entry, version, has_expired = change
-        assert entry is not None
-        whole = self._node.replica.read(whole_of(key)) if is_element(key) else None
-        end = whole[0].end if whole is not None and isinstance(whole[0], EndRow) else None
-        times = (*expiries(entry), 0 if end is None else end.at_ms)
-        passed = tuple(time_ms <= now_ms for time_ms in times)
-        return key, version, entry.last_stamp, has_expired, end, times, passed
-
-    def _describe(self, change: ShownKey, now_ms: int) -> dict[str, Json] | None:
-        if self._describe_other is not None:
-            return self._describe_other(self._node, change, now_ms)
-        key, entry, version, has_expired = change
-        name: dict[str, Json] = {"key": name_of(key).decode()}
-        if entry is None:
-            return {"event": "delete"} | name
-        values = live_values(entry, now_ms)
-        stamp: dict[str, Json] = {"stamp": format_stamp(entry.stamp)}
-        if not values:
-            is_delete = entry.is_tombstone and not has_expired
-            return {"event": "delete" if is_delete else "expire"} | name | {"etag": f'"{version}"'} | stamp
-        event: dict[str, Json] = {"event": "put" if len(values) == 1 else "conflict"}
-        if self._keys_only:
-            return event | name | {"etag": f'"{entry.version(version, now_ms)}"'} | stamp
-        return event | describe_with_values(self._node.secret, key, entry, version, now_ms) | stamp
+    def _describe(self, event: Event) -> dict[str, Json]:
+        fields: dict[str, Json] = {"event": event.name}
+        view = event.view
+        if view is None:
+            return fields | {"reason": event.reason} if event.reason else fields
+        if view.value is not None and not self._keys_only:
+            fields |= describe_with_values(self.node.secret, view)
+        else:
+            fields |= names_of(view.key)
+            if view.entry is not None and view.key[0] not in COLLECTIONS:
+                fields["etag"] = f'"{view.version}"'
+        return fields if event.stamp is None else fields | {"stamp": format_stamp(event.stamp)}
 
 
 def is_wanted(query: Query, also: Collection[str] = ()) -> bool:
@@ -190,62 +141,56 @@ def is_wanted(query: Query, also: Collection[str] = ()) -> bool:
     return False
 
 
-async def answer(
-    node: Node,
-    request: Request,
-    query: Query,
-    *,
-    kind: Kind,
-    key: Key | None = None,
-    target: Target | None = None,
-    describe: Describe | None = None,
-) -> Response:
-    """Follow ``key`` or ``target``, or the keys of a kind that begin with the prefix.
+async def answer(caller: Caller, request: Request, key: Key, query: Query, is_prefix: bool) -> Response:
+    """Watch a key, a set or a map, or the keys that start with ``key``.
 
-    ``describe``: for a ``target`` of other rows than those of keys.
-
-    Raises ``ProblemError`` (503) if the node is not ready or has too many watches, and ``TokenError``.
+    Raises 503 if the node is not ready or has too many watches, and ``TokenError``.
     """
-    await node.streams.turns.take()  # after a restart, all watchers come back at once
-    with coming_back(request):
-        check_ready(node)
-    permit = permit_of(request)
-    permit.check()  # the right may have been taken away during that wait
-    if target is None:
-        target = Target((key,), is_key=True) if key else _read_target(kind, query.get("prefix", ""), permit)
-    wait_s = read_seconds(query, "wait", default=None, at_most=WAIT_S_MAX)
-    token = request.headers.get("Last-Event-ID") or query.get("token", "")
-    try:
-        seen = decode_token(node.secret, token, node.replica.find_frontier) if token else None
-    except TokenError:
-        if "Last-Event-ID" not in request.headers:
-            raise
-        seen = None  # a browser sends it again and again, so the watch begins anew
-    only_new = read_flag(query, "only-new") and not token
-    if only_new:
-        seen = node.replica.seen_now(target, node.now())
-    shown = _Shown(node, token, keys_only=read_flag(query, "keys"), only_new=only_new, describe=describe)
+    await caller.node.streams.turns.take()  # after a restart, all watchers come back at once
+    wait_s, keys_only = (
+        read_seconds(query, "wait", default=None, at_most=WAIT_S_MAX),
+        read_flag(query, "keys"),
+    )
     connection = request.connection
-    anew = UNKNOWN if token and seen is None else ""
-    follower = node.key_feed.follow(target, seen=seen, anew=anew, token=token)
+    with coming_back(request):
+        watcher = _open(caller, request, _read_target(caller, key, query, is_prefix), query)
     try:
         with coming_back(request):
-            if not connection.begin_watch(partial(follower.end, EndReason.GONE)):
+            if not connection.begin_watch(partial(watcher.end, EndReason.GONE)):
                 raise ProblemError(
                     Problem.TOO_MANY_WATCHES,
                     f"the limit of {connection.watches_max} watches has been reached; try another node, or"
                     " raise this node's open file limit",
                 )
-        permit.on_loss(partial(follower.end, EndReason.FORBIDDEN))
-        if wait_s is not None:
-            return await _wait(node, request, follower, shown, wait_s)
-        return await _stream(node, request, follower, shown)
+        source = _Source(caller.node, watcher, keys_only=keys_only)
+        return await (_stream(request, source) if wait_s is None else _wait(request, source, wait_s))
     finally:
-        node.key_feed.unfollow(follower)
+        watcher.close()
         connection.end_watch()
 
 
-async def _stream(node: Node, request: Request, follower: Follower, shown: _Shown) -> Response:
+def _read_target(caller: Caller, key: Key, query: Query, is_prefix: bool) -> Target:
+    kind = kind_of(key)
+    if is_prefix:
+        return watching.keys_target(caller, (kind,), name_of(key))
+    if kind in (Kind.KV, Kind.MV):
+        return watching.key_target(caller, key)
+    if NAMES[kind] in query:
+        return watching.key_target(caller, make_element(key, query[NAMES[kind]].encode()), key)
+    return watching.elements_target(caller, key, query.get("prefix", "").encode())
+
+
+def _open(caller: Caller, request: Request, target: Target, query: Query) -> Watcher:
+    token = request.headers.get("Last-Event-ID") or query.get("token", "")
+    try:
+        return Watcher(caller, target, token=token, only_new=read_flag(query, "only-new"))
+    except TokenError:
+        if "Last-Event-ID" not in request.headers:
+            raise
+        return Watcher(caller, target, must_reset=True)  # a browser would send it again and again
+
+
+async def _stream(request: Request, source: _Source) -> Response:
     """Everything, until the client goes."""
     is_lines = not wants_events(request)
     headers = {
@@ -254,7 +199,7 @@ async def _stream(node: Node, request: Request, follower: Follower, shown: _Show
         "Vary": "Accept",
     }
     encode: Callable[[_Event], tuple[bytes, ...]] = _encode_line if is_lines else _EventEncoder().encode
-    stream = Stream(node, 200, headers)
+    watcher, stream = source.watcher, Stream(source.node, 200, headers)
     stream.force_close()  # the connection ends with the stream
     await stream.prepare(request)
     if request.method == "HEAD":
@@ -266,63 +211,42 @@ async def _stream(node: Node, request: Request, follower: Follower, shown: _Show
         await stream.write_buffers([buffer for event in events for buffer in encode(event)], PIECE_BYTES)
 
     try:
-        while follower.ended is None:
-            events, _ = await _next_events(node, follower, shown, MARK_S)
+        while watcher.ended is None:
+            events = await source.next(watching.HEARTBEAT_S)
             if events is not None:
                 await send(events)
                 events.clear()  # or an idle watch would keep its last value
-            elif follower.ended is None:
-                seen = follower.mark()
-                if seen is not None:
-                    shown.mark(seen)
-                await send([_Event.of({"event": "mark"}, shown.token)])
+            elif watcher.ended is None:
+                await send([_Event.of({"event": "mark"}, watcher.heartbeat().token)])
     except StoreError as error:
         problem = problem_of(error, what="a watch").document
-        await send([_Event.of({"event": "end", "problem": problem}, shown.token)])
+        await send([_Event.of({"event": "end", "problem": problem}, watcher.token)])
     else:
-        await send([_Event.of({"event": "end", "reason": follower.ended.value}, shown.token)])
+        await send([_Event.of({"event": "end", "reason": watcher.ended.value}, watcher.token)])
     await stream.write_eof()
     return stream
 
 
-async def _wait(node: Node, request: Request, follower: Follower, shown: _Shown, wait_s: float) -> Response:
+async def _wait(request: Request, source: _Source, wait_s: float) -> Response:
     """What is new, as soon as something is. At first that is whatever is there, unless the client has it."""
     until_s = asyncio.get_running_loop().time() + wait_s
-    page = _Page(node, request)
-    has_news, is_present = not (shown.token or shown.only_new), False
-    while page.size < PAGE_BYTES_MAX and not (has_news and is_present):
+    watcher, page = source.watcher, _Page(source.node, request)
+    has_news = not (watcher.token or watcher.only_new)
+    while page.size < PAGE_BYTES_MAX and not (has_news and watcher.is_present):
         left_s = 0.0 if has_news else until_s - asyncio.get_running_loop().time()
         try:
-            events, is_now_present = await _next_events(node, follower, shown, max(left_s, 0.0))
+            events = await source.next(max(left_s, 0.0))
         except StoreError:
             if not request.has_answer:
                 raise
-            is_present = False  # the page ends here, and the next request meets the error
+            watcher.is_present = False  # the page ends here, and the next request meets the error
             break
         if events is None:
             break
-        is_present = is_now_present
         await page.add(events)
         events.clear()
         has_news = has_news or bool(page.size)
-    seen = follower.mark()
-    if seen is not None:
-        shown.mark(seen)
-    return await page.end({"token": shown.token, "present": is_present or seen is not None})
-
-
-async def _next_events(
-    node: Node, follower: Follower, shown: _Shown, timeout_s: float
-) -> tuple[list[_Event] | None, bool]:
-    """The events of the next step, and whether the client is then up to date. None if there is no step.
-
-    The step has its own copy of each value, so it must not outlive this call.
-    """
-    step = await follower.next(timeout_s, node.streams.admit)
-    if step is not None:
-        return shown.events(step), step.is_present
-    await node.streams.turns.take()  # many watches may end at once
-    return None, False
+    return await page.end({"token": watcher.heartbeat().token, "present": watcher.is_present})
 
 
 class _Page:
@@ -378,11 +302,3 @@ class _EventEncoder:
         id_ = b"" if token == self._token else b"id: %b\n" % token.encode()
         self._token = token
         return b"%bevent: %b\ndata: " % (id_, event.name), event.fields, b"}\n\n"
-
-
-def _read_target(kind: Kind, prefix: str, permit: Permit) -> Target:
-    """The keys that begin with ``prefix`` and may be read."""
-    asked = bytes([kind]) + prefix.encode()
-    readable = [bytes([kind]) + name for name in permit.rights.readable]
-    found = {max(asked, name) for name in readable if name.startswith(asked) or asked.startswith(name)}
-    return Target(tuple(Key(name) for name in sorted(found)))

@@ -11,10 +11,9 @@ connection is closed without the end that HTTP demands. So both the client and t
 import asyncio
 from collections.abc import Iterator
 
-from kvgossip.api.access import Permit, permit_of
+from kvgossip.api.access import permit_of
 from kvgossip.api.http.answer import Response
 from kvgossip.api.http.body import BODY_BYTES_PER_S_MIN
-from kvgossip.api.http.health import check_ready
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
@@ -22,6 +21,8 @@ from kvgossip.api.stream import Stream
 from kvgossip.errors import StoreError
 from kvgossip.runtime.backup import Backup
 from kvgossip.runtime.node import Node
+from kvgossip.service.access import Permit
+from kvgossip.service.caller import check_ready
 
 BACKUPS_MAX = 2
 """Each may keep as much space on the disk as the data takes."""

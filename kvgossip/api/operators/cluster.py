@@ -13,7 +13,6 @@ import json
 from kvgossip.api.access import note_details
 from kvgossip.api.http.answer import Answer, Json, json_answer
 from kvgossip.api.http.body import read_body
-from kvgossip.api.http.health import check_ready
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.operators.member_json import NO_LINK, statuses_json
@@ -26,6 +25,7 @@ from kvgossip.node.contract.status import MemberRoot
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_only_here
 from kvgossip.runtime.links.refusal import leads_here
 from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
 
 TAGS_BYTES_MAX = 16 << 10
 

@@ -5,9 +5,9 @@ ended, and what it has freed.
 """
 
 from kvgossip.api.http.answer import Answer, Json, json_answer
-from kvgossip.api.http.health import check_ready
 from kvgossip.api.http.request import Request
 from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
 
 
 async def post(node: Node, request: Request) -> Answer:

@@ -11,12 +11,12 @@ A peer is named by its node name or by the address that it advertises to peers.
 import json
 
 from kvgossip.api.access import permit_of
-from kvgossip.api.collections.element import NAMES
 from kvgossip.api.http.answer import Answer, Json, json_answer
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.keys.items import NAMES
 from kvgossip.model.ids import OF_CLIENTS, Address, element_name, is_element, kind_of, name_of, whole_of
 from kvgossip.runtime.laboratory import Arrival, Laboratory
 from kvgossip.runtime.node import Node

@@ -7,11 +7,11 @@ Source: Jelasity, Voulgaris, Guerraoui, Kermarrec, van Steen, "Gossip-based peer
 """
 
 from kvgossip.api.http.answer import Answer, json_answer
-from kvgossip.api.http.health import check_ready
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.operators.member_json import NO_LINK, status_json, statuses_json
 from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
 
 
 async def init(node: Node, request: Request) -> Answer:

@@ -16,13 +16,13 @@ from functools import partial
 
 from kvgossip.api.access import permit_of
 from kvgossip.api.http.answer import Json, Response
-from kvgossip.api.http.health import check_ready
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.operators.member_json import event_json
 from kvgossip.api.stream import EVENTS_MEDIA, RETRY, Stream, coming_back
 from kvgossip.runtime.member_feed import LISTENERS_MAX, EndReason, MemberEventKind
 from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
 
 KEEP_ALIVE_S = 15.0
 """Below the time-out of the usual proxies, and of the command line."""

@@ -1,7 +1,6 @@
 """``/v1/status``: what this node holds and knows, as of its last commit."""
 
 from kvgossip.api.http.answer import Answer, Json, json_answer
-from kvgossip.api.http.health import why_not_ready
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.web_pages import READING
 from kvgossip.api.operators.lag import lag_json
@@ -10,6 +9,7 @@ from kvgossip.api.operators.seed_json import joined_json
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.ids import format_id
 from kvgossip.runtime.node import Node
+from kvgossip.service.caller import why_not_ready
 
 _DATA_PATHS = ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map", "/v1/keys", "/v1/batch")
 

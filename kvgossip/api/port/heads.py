@@ -17,12 +17,13 @@ persists).
 
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from kvgossip.api.http.body import checked_content_type
 from kvgossip.api.http.form_hint import is_form
 from kvgossip.api.http.head import HTTP_1_1, Head, PlainHead, Version
 from kvgossip.api.http.host import is_host
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.keys.precondition import read_condition
+from kvgossip.service.changes import checked_content_type
+from kvgossip.service.errors import OperationError
 
 HEADS_KEPT_MAX = 512
 """About 1 MB. A client that changes its headers each time gains nothing, and costs little."""
@@ -138,7 +139,7 @@ def _read_plain(fields: dict[str, str], headers: CIMultiDictProxy[str]) -> Plain
     try:
         content_type = checked_content_type(get("content-type", ""))
         condition = read_condition(headers)
-    except ProblemError:
+    except (ProblemError, OperationError):
         return None
     if is_form(content_type):
         return None  # the handler adds a hint

@@ -5,11 +5,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar
 
 from kvgossip.api.http.answer import CONNECTION_CLOSE, Response
-from kvgossip.api.http.problem import BUG_DETAIL, Problem, ProblemError
+from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.web_pages import page_headers
 from kvgossip.api.port.heads import Heads
 from kvgossip.runtime.node import Node
+from kvgossip.service.errors import BUG_DETAIL
 
 C = TypeVar("C", contravariant=True)
 """The connections of a listener."""

@@ -21,15 +21,15 @@ from kvgossip.api.http.request import Carrier, Request
 from kvgossip.api.port.chunks import Chunks
 from kvgossip.api.port.head_parser import END, TARGET_BYTES_MAX, HeadParser
 from kvgossip.api.port.heads import KEPT_BYTES_MAX, Heads
-from kvgossip.model.ids import Key, Kind, make_key
+from kvgossip.model.ids import Key, Kind
 
 _NAME = rb"[A-Za-z0-9._~!$&'()*+,;=:@/-]{1,1024}"
 _USUAL_LINE = re.compile(
     rb"(GET|HEAD|PUT|DELETE|POST) (/v1/(kv|mv)/(%b)|/[!-\"$-~]{0,%d}) HTTP/1\.1\r\n"
     % (_NAME, TARGET_BYTES_MAX - 1)
 )
-"""A request line that every parser accepts. The last two groups are a key that needs no decoding."""
-_KINDS = {b"kv": Kind.KV, b"mv": Kind.MV}
+"""A request line that every parser accepts. The last two groups are a valid key that needs no decoding."""
+_KINDS = {b"kv": bytes([Kind.KV]), b"mv": bytes([Kind.MV])}
 _NO_LINE_END = re.compile(rb"[^\r\n]")
 _METHODS = {method.encode(): method for method in ("GET", "HEAD", "PUT", "DELETE", "POST")}
 
@@ -115,7 +115,7 @@ class Reader:
             return self._parse(connection, line)
         self._parser = None
         method, target, kind, name = line.groups()
-        key = None if name is None else make_key(_KINDS[kind], name)
+        key = None if name is None else Key(_KINDS[kind] + name)
         if end + len(END) == len(data) and not head.has_body:
             self.waiting, self._at = b"", 0
             return Request(connection, _METHODS[method], target, head, key, b"")
@@ -142,7 +142,7 @@ class Reader:
         headers = raw[headers_at : -len(END)]
         if head.version == HTTP_1_1 and method != "CONNECT" and len(headers) <= KEPT_BYTES_MAX:
             self._heads.keep(headers, head)
-        key = None if line is None or line[4] is None else make_key(_KINDS[line[3]], line[4])
+        key = None if line is None or line[4] is None else Key(_KINDS[line[3]] + line[4])
         return self._take(connection, method, target, head, key, end)
 
     def _take(

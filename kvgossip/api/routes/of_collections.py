@@ -1,19 +1,20 @@
 """The routes of sets and maps."""
 
-from kvgossip.api.collections import element, pages, several
+from kvgossip.api.collections import bulk, element, listing
 from kvgossip.api.http import max_wait
 from kvgossip.api.http.answer import Response
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.keys import adding, copies, watch
-from kvgossip.api.keys.whole_range import LINES_MEDIA
+from kvgossip.api.keys import copies, counters_and_ttl, watch
+from kvgossip.api.keys.items import NAMES
+from kvgossip.api.keys.json_lines import LINES_MEDIA
+from kvgossip.api.routes.adapters import OF_READS, Data, Scope
 from kvgossip.api.routes.problems import OF_BODY, OF_CHANGE, OF_LIST, OF_PUT
 from kvgossip.api.routes.route import READ, WRITE, Good, Route, reading
-from kvgossip.api.routes.ways import OF_READS, ManyKeys, OfWhole
 from kvgossip.api.session import HEADER
 from kvgossip.model.ids import Key, Kind
-from kvgossip.runtime.node import Node
+from kvgossip.service.caller import Caller
 
 _VERSION = ("ETag", "Kv-Stamp", "Kv-Dot")
 _WRITTEN = (*_VERSION, "Kv-Copies", "Kv-Hint")
@@ -25,41 +26,41 @@ _OF_WATCH = tuple(name for name in watch.PARAMETERS if name != "keys")
 _SPREADING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
 
 
-async def _read(node: Node, request: Request, whole: Key, query: Query) -> Response:
-    name = element.NAMES[Kind(whole[0])]
+async def _read(caller: Caller, request: Request, whole: Key, query: Query) -> Response:
+    name = NAMES[Kind(whole[0])]
     if name not in query:
         if "sum" in query and "count" in query:
             raise ProblemError(Problem.BAD_PARAMETER, "sum already includes the count; remove count")
-        return await pages.get(node, request, whole, query)
+        return await listing.get(caller, request, whole, query)
     for other in (*_OF_PAGE, "sum"):
         if other in query:
             raise ProblemError(
                 Problem.BAD_PARAMETER,
                 f"{other} applies to the whole collection and cannot be combined with {name}",
             )
-    return await element.get(node, request, whole, query)
+    return await element.get(caller, request, whole, query)
 
 
-async def _put(node: Node, request: Request, whole: Key, query: Query) -> Response:
+async def _put(caller: Caller, request: Request, whole: Key, query: Query) -> Response:
     _demand(whole, query, "PUT stores a single element")
-    return await element.put(node, request, whole, query)
+    return await element.put(caller, request, whole, query)
 
 
-async def _delete(node: Node, request: Request, whole: Key, query: Query) -> Response:
-    handle = element.delete if element.NAMES[Kind(whole[0])] in query else several.delete_all
-    return await handle(node, request, whole, query)
+async def _delete(caller: Caller, request: Request, whole: Key, query: Query) -> Response:
+    handle = element.delete if NAMES[Kind(whole[0])] in query else bulk.delete_all
+    return await handle(caller, request, whole, query)
 
 
-async def _post(node: Node, request: Request, whole: Key, query: Query) -> Response:
+async def _post(caller: Caller, request: Request, whole: Key, query: Query) -> Response:
     if "add" in query:
         _demand(whole, query, "add increments a single field")
-        return await element.add_to(node, request, whole, query)
+        return await element.add_to(caller, request, whole, query)
     if "field" in query:
         raise ProblemError(Problem.BAD_PARAMETER, "POST with field requires add; to set the field, use PUT")
     if "ttl" in query:
-        return await adding.touch(node, request, whole, query)
+        return await counters_and_ttl.touch(caller, request, whole, query)
     if whole[0] == Kind.SET:
-        return await several.post_set(node, request, whole, query)
+        return await bulk.post_set(caller, request, whole, query)
     raise ProblemError(
         Problem.BAD_PARAMETER,
         "POST increments a field (field=hits&add=1) or resets the map's TTL (ttl=60); to set several"
@@ -68,13 +69,13 @@ async def _post(node: Node, request: Request, whole: Key, query: Query) -> Respo
 
 
 def _demand(whole: Key, query: Query, why: str) -> None:
-    name = element.NAMES[Kind(whole[0])]
+    name = NAMES[Kind(whole[0])]
     if name not in query:
         raise ProblemError(Problem.BAD_PARAMETER, f"{why}; specify it with {name}=NAME")
 
 
 def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
-    path, name = f"/v1/{kind.name.lower()}", element.NAMES[kind]
+    path, name = f"/v1/{kind.name.lower()}", NAMES[kind]
     is_map = kind is Kind.MAP
     page = "Fields" if is_map else "SetMembers"
     value = Good(200, "With `field`, the stored value of that field", (*_VERSION, "Kv-Expires"), "*/*", "")
@@ -84,7 +85,7 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
     return (
         *reading(
             f"{path}/{{name}}",
-            OfWhole(kind, _read),
+            Data(_read, Scope.COLLECTION, kind),
             READ,
             f"Read or watch {what}, or one of its {elements}",
             Good(200, f"One page of {elements} or, with `count`, their number", ("Kv-Expires",), schema=page),
@@ -99,7 +100,7 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
         Route(
             "PUT",
             f"{path}/{{name}}",
-            OfWhole(kind, _put),
+            Data(_put, Scope.COLLECTION, kind),
             WRITE,
             f"{'Set one field of' if is_map else 'Add one member to'} {what}",
             (
@@ -115,7 +116,7 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
         Route(
             "POST",
             f"{path}/{{name}}",
-            OfWhole(kind, _post),
+            Data(_post, Scope.COLLECTION, kind),
             WRITE,
             f"{'Increment a field' if is_map else 'Add and remove members'}, or reset the TTL of {what}",
             (
@@ -132,12 +133,12 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
                 Problem.TOO_MANY_CHANGES,
             ),
             query=((name, "add") if is_map else ()) + ("ttl", *_SPREAD),
-            headers=(*_HEADERS, *((adding.RECEIPT_HEADER,) if is_map else ())),
+            headers=(*_HEADERS, *((counters_and_ttl.IDEMPOTENCY_HEADER,) if is_map else ())),
         ),
         Route(
             "DELETE",
             f"{path}/{{name}}",
-            OfWhole(kind, _delete),
+            Data(_delete, Scope.COLLECTION, kind),
             WRITE,
             f"Delete {what}, or one of its {elements}",
             (
@@ -157,7 +158,7 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
         ),
         *reading(
             path,
-            ManyKeys(kind, pages.names),
+            Data(listing.names, Scope.PREFIX, kind),
             READ,
             f"List the names of all {kind.name.lower()}s",
             Good(200, "One page of names", (), schema="Page"),
@@ -181,7 +182,7 @@ OF_COLLECTIONS: tuple[Route, ...] = (
     Route(
         "PATCH",
         "/v1/map/{name}",
-        OfWhole(Kind.MAP, several.patch_map),
+        Data(bulk.patch_map, Scope.COLLECTION, Kind.MAP),
         WRITE,
         "Set and remove several fields of a map with a JSON merge patch",
         (Good(204, "The patch was applied"),),

@@ -3,12 +3,21 @@
 from kvgossip.api.batches import batch
 from kvgossip.api.http import max_wait
 from kvgossip.api.http.problem import Problem
-from kvgossip.api.keys import adding, copies, kv, listing, mv, prefix_delete, rewind_report, watch
-from kvgossip.api.keys.whole_range import LINES_MEDIA
+from kvgossip.api.keys import (
+    browsing,
+    copies,
+    counters_and_ttl,
+    kv,
+    listing,
+    mv,
+    prefix_delete,
+    rewind_report,
+    watch,
+)
+from kvgossip.api.keys.json_lines import LINES_MEDIA
+from kvgossip.api.routes.adapters import OF_READS, Data, Scope
 from kvgossip.api.routes.problems import OF_BODY, OF_CHANGE, OF_LIST, OF_MV_WRITE, OF_PUT, OF_READ, OF_WRITE
 from kvgossip.api.routes.route import ANY_ACCOUNT, READ, WRITE, Good, Route, reading
-from kvgossip.api.routes.ways import OF_READS, AllKinds, ManyKeys, ReadKey, WithQuery, WriteKey
-from kvgossip.api.search import browsing
 from kvgossip.api.session import HEADER
 from kvgossip.model.ids import Kind
 
@@ -36,7 +45,7 @@ def _many(path: str, kind: Kind, what: str, also: tuple[str, ...] = ()) -> tuple
     return (
         *reading(
             path,
-            ManyKeys(kind, listing.get),
+            Data(listing.get, Scope.PREFIX, kind),
             READ,
             f"List, count or watch {what}",
             Good(
@@ -61,7 +70,7 @@ def _many(path: str, kind: Kind, what: str, also: tuple[str, ...] = ()) -> tuple
         Route(
             "DELETE",
             path,
-            ManyKeys(kind, prefix_delete.delete),
+            Data(prefix_delete.delete, Scope.PREFIX, kind),
             WRITE,
             f"Delete {what} by prefix",
             (
@@ -83,7 +92,7 @@ def _many(path: str, kind: Kind, what: str, also: tuple[str, ...] = ()) -> tuple
 OF_KEYS: tuple[Route, ...] = (
     *reading(
         "/v1/kv/{key}",
-        ReadKey(Kind.KV, kv.get),
+        Data(kv.get, Scope.KEY, Kind.KV),
         READ,
         "Read or watch a last-write-wins key",
         Good(200, "The stored value", (*_VERSION, "Kv-Expires"), "*/*", ""),
@@ -101,7 +110,7 @@ OF_KEYS: tuple[Route, ...] = (
     Route(
         "PUT",
         "/v1/kv/{key}",
-        WriteKey(Kind.KV, kv.put),
+        Data(kv.put, Scope.KEY, Kind.KV),
         WRITE,
         "Write a last-write-wins key",
         (
@@ -117,7 +126,7 @@ OF_KEYS: tuple[Route, ...] = (
     Route(
         "DELETE",
         "/v1/kv/{key}",
-        WriteKey(Kind.KV, kv.delete),
+        Data(kv.delete, Scope.KEY, Kind.KV),
         WRITE,
         "Delete a last-write-wins key",
         (Good(202, _SPREAD, _WRITTEN), Good(204, "The key was deleted, or did not exist", _WRITTEN)),
@@ -128,7 +137,7 @@ OF_KEYS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/kv/{key}",
-        WriteKey(Kind.KV, adding.post),
+        Data(counters_and_ttl.post, Scope.KEY, Kind.KV),
         WRITE,
         "Increment a counter, or reset the TTL of a key",
         (
@@ -138,11 +147,11 @@ OF_KEYS: tuple[Route, ...] = (
         ),
         (*OF_CHANGE, *OF_BODY, Problem.BAD_TTL, Problem.NOT_FOUND, Problem.METHOD_NOT_ALLOWED),
         query=("add", *_OF_PUT),
-        headers=(*_HEADERS, adding.RECEIPT_HEADER),
+        headers=(*_HEADERS, counters_and_ttl.IDEMPOTENCY_HEADER),
     ),
     *reading(
         "/v1/mv/{key}",
-        ReadKey(Kind.MV, mv.get),
+        Data(mv.get, Scope.KEY, Kind.MV),
         READ,
         "Read or watch a multi-value key",
         Good(
@@ -168,7 +177,7 @@ OF_KEYS: tuple[Route, ...] = (
     Route(
         "PUT",
         "/v1/mv/{key}",
-        WriteKey(Kind.MV, mv.put),
+        Data(mv.put, Scope.KEY, Kind.MV),
         WRITE,
         "Write a multi-value key",
         (
@@ -184,7 +193,7 @@ OF_KEYS: tuple[Route, ...] = (
     Route(
         "DELETE",
         "/v1/mv/{key}",
-        WriteKey(Kind.MV, mv.delete),
+        Data(mv.delete, Scope.KEY, Kind.MV),
         WRITE,
         "Delete the values of a multi-value key that the context covers, or without one, all on this node",
         (Good(202, _SPREAD, _MV_WRITTEN), Good(204, "The values were deleted", _MV_WRITTEN)),
@@ -196,7 +205,7 @@ OF_KEYS: tuple[Route, ...] = (
     *_many("/v1/mv", Kind.MV, "multi-value keys", ("conflicts",)),
     *reading(
         "/v1/keys",
-        AllKinds(browsing.get),
+        Data(browsing.get),
         READ,
         "List or search the keys of all data types, with size and expiry time",
         Good(200, "One page of keys", schema="KeyPage"),
@@ -206,7 +215,7 @@ OF_KEYS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/batch",
-        WithQuery(batch.post),
+        Data(batch.post),
         ANY_ACCOUNT,
         "Run a batch of operations, one per JSON line; permissions are checked for each operation",
         (
@@ -220,13 +229,13 @@ OF_KEYS: tuple[Route, ...] = (
         ),
         (*OF_BODY, Problem.NOT_READY, Problem.BAD_PARAMETER, Problem.BAD_TOKEN, Problem.BEHIND),
         query=(max_wait.PARAMETER,),
-        headers=(HEADER, adding.RECEIPT_HEADER),
+        headers=(HEADER, counters_and_ttl.IDEMPOTENCY_HEADER),
         body=(LINES_MEDIA, "Lines"),
     ),
     Route(
         "POST",
         "/v1/rewinds",
-        WithQuery(rewind_report.post),
+        Data(rewind_report.post),
         ANY_ACCOUNT,
         "Record a rewind in the node's log; requires write permission on at least one prefix",
         (Good(204, "The rewind was logged"),),

@@ -16,8 +16,8 @@ from kvgossip.api.operators import (
     retirement,
     status,
 )
+from kvgossip.api.routes.adapters import Handler, named, plain, with_query
 from kvgossip.api.routes.route import ANY_ACCOUNT, NOBODY_ASKS, OBSERVE, OPERATE, Good, Route, reading
-from kvgossip.api.routes.ways import Handler, Named, Plain, WithQuery
 from kvgossip.api.stream import EVENTS_MEDIA
 from kvgossip.model.rights import Act
 
@@ -35,13 +35,13 @@ def _text(description: str) -> Good:
 def _events(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
     stream = Good(200, "A stream of server-sent events", (), EVENTS_MEDIA, "")
     problems = (Problem.TOO_MANY_LISTENERS, Problem.NOT_READY)
-    return reading(path, Plain(handler), OBSERVE, summary, stream, problems=problems)
+    return reading(path, plain(handler), OBSERVE, summary, stream, problems=problems)
 
 
 OF_OPERATORS: tuple[Route, ...] = (
     *reading(
         "/v1/backup",
-        WithQuery(backup.get),
+        with_query(backup.get),
         (Act.OPERATE, Act.READ),
         "Stream a point-in-time backup of this node",
         Good(
@@ -62,7 +62,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/livez",
-        Plain(health.livez),
+        plain(health.livez),
         NOBODY_ASKS,
         "Check liveness",
         _text("The process is working"),
@@ -70,7 +70,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/readyz",
-        Plain(health.readyz),
+        plain(health.readyz),
         NOBODY_ASKS,
         "Check readiness",
         _text("The node is ready to serve clients"),
@@ -78,7 +78,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/metrics",
-        Plain(metrics.get),
+        plain(metrics.get),
         OBSERVE,
         "Get Prometheus metrics",
         _text("The metrics"),
@@ -86,21 +86,21 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/v1/account",
-        Plain(account.get),
+        plain(account.get),
         ANY_ACCOUNT,
         "Get the caller's account name and permissions",
         _json(200, "The account name and permissions"),
     ),
     *reading(
         "/v1/status",
-        Plain(status.get),
+        plain(status.get),
         OBSERVE,
         "Get the status of this node",
         _json(200, "The status of this node", "Status"),
     ),
     *reading(
         "/v1/writes/{dot}",
-        Named(copies.get),
+        named(copies.get),
         OBSERVE,
         "Check which nodes have a write",
         _json(200, "The result for each node", "Copies"),
@@ -108,14 +108,14 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/v1/cluster/members",
-        Plain(cluster.members),
+        plain(cluster.members),
         OBSERVE,
         "List the nodes of the cluster",
         _json(200, "The list of nodes", "Members"),
     ),
     *reading(
         "/v1/cluster/aggregate",
-        WithQuery(aggregate.get),
+        with_query(aggregate.get),
         OBSERVE,
         "Get the cluster-wide sum, average, minimum and maximum of a metric",
         _json(200, "The latest estimate", "Aggregate"),
@@ -124,14 +124,14 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/v1/cluster/check",
-        Plain(cluster.check),
+        plain(cluster.check),
         OBSERVE,
         "Check whether all nodes hold the same data",
         _json(200, "Whether the cluster has converged, and the root hash of each node"),
     ),
     *reading(
         "/v1/cluster/retirement",
-        Plain(retirement.get),
+        plain(retirement.get),
         OBSERVE,
         "Get the status of tombstone garbage collection",
         _json(200, "The remaining tombstones, and the nodes that block their removal"),
@@ -139,7 +139,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/cluster/retirement",
-        Plain(retirement.get),
+        plain(retirement.get),
         OPERATE,
         "Get the status of tombstone garbage collection (same as GET; collection is automatic)",
         (_json(200, "The remaining tombstones, and the nodes that block their removal"),),
@@ -148,7 +148,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/cluster/forget/{node}",
-        Named(cluster.forget),
+        named(cluster.forget),
         OPERATE,
         "Remove a node that is down or has left from the cluster",
         (_json(200, "The nodes that were removed"),),
@@ -157,7 +157,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/cluster/join/{node}",
-        Named(cluster.join),
+        named(cluster.join),
         OPERATE,
         "Merge this cluster with the cluster of another node",
         (_json(202, "This node will contact the other node"),),
@@ -166,7 +166,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/cluster/leave",
-        Plain(cluster.leave),
+        plain(cluster.leave),
         OPERATE,
         "Make this node leave the cluster and shut down",
         (
@@ -178,7 +178,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/v1/compact",
-        Plain(compact.get),
+        plain(compact.get),
         OBSERVE,
         "Get the compaction status and an estimate of the reclaimable space",
         _json(200, "The compaction status"),
@@ -187,7 +187,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/compact",
-        Plain(compact.post),
+        plain(compact.post),
         OPERATE,
         "Start a compaction to reclaim the disk space of deleted and overwritten values",
         (_json(202, "The sequence number of the scheduled compaction"),),
@@ -196,7 +196,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "PUT",
         "/v1/cluster/tags",
-        Plain(cluster.tags),
+        plain(cluster.tags),
         OPERATE,
         "Replace the tags of this node",
         (_json(200, "The new tags"),),
@@ -205,7 +205,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/gossip/init",
-        Plain(gossip.init),
+        plain(gossip.init),
         OBSERVE,
         "List the nodes that this node knew at startup",
         _json(200, "The list of nodes", "Members"),
@@ -213,7 +213,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/gossip/get-peer",
-        Plain(gossip.get_peer),
+        plain(gossip.get_peer),
         OBSERVE,
         "Get a random healthy peer",
         _json(200, "The selected peer", "Sample"),
@@ -229,7 +229,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     *reading(
         "/v1/faults",
-        WithQuery(faults.get),
+        with_query(faults.get),
         OBSERVE,
         "Get the fault injection rules and recent updates (requires --allow-faults)",
         _json(200, "The current fault injection rules"),
@@ -239,7 +239,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/faults",
-        Plain(faults.post),
+        plain(faults.post),
         OPERATE,
         "Replace the fault injection rules (requires --allow-faults)",
         (_json(200, "The current fault injection rules"),),
@@ -249,7 +249,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "DELETE",
         "/v1/faults",
-        Plain(faults.delete),
+        plain(faults.delete),
         OPERATE,
         "Remove all fault injection rules (requires --allow-faults)",
         (_json(200, "The current fault injection rules"),),

@@ -2,8 +2,8 @@
 
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.pages import pages
+from kvgossip.api.routes.adapters import Handler, plain
 from kvgossip.api.routes.route import NOBODY_ASKS, Good, Route, reading
-from kvgossip.api.routes.ways import Handler, Plain
 
 _HEADERS = ("ETag", "Referrer-Policy")
 
@@ -11,13 +11,13 @@ _HEADERS = ("ETag", "Referrer-Policy")
 def _page(path: str, handler: Handler, summary: str, problems: tuple[Problem, ...] = ()) -> tuple[Route, ...]:
     shown = Good(200, "The HTML page", _HEADERS, "text/html", "")
     same = Good(304, "The cached page is still current", _HEADERS)
-    return reading(path, Plain(handler), NOBODY_ASKS, summary, shown, same, problems=problems)
+    return reading(path, plain(handler), NOBODY_ASKS, summary, shown, same, problems=problems)
 
 
 OF_PAGES: tuple[Route, ...] = (
     *reading(
         "/",
-        Plain(pages.home),
+        plain(pages.home),
         NOBODY_ASKS,
         "Redirect to the web UI",
         Good(303, "A redirect to /ui", ("Location",), "text/plain", ""),

@@ -4,16 +4,17 @@ from collections.abc import Mapping
 
 from kvgossip.api.http.answer import Json
 from kvgossip.api.http.max_wait import WAIT_S_MAX as MAX_WAIT_S_MAX
+from kvgossip.api.keys.browsing import KINDS
 from kvgossip.api.keys.listing import LIST_LIMIT_DEFAULT, LIST_LIMIT_MAX
-from kvgossip.api.keys.staleness import STALENESS_S_MAX
-from kvgossip.api.keys.ttl import TTL_S_MAX
 from kvgossip.api.keys.watch import WAIT_S_MAX
 from kvgossip.api.operators.faults import FOR_S_MAX
-from kvgossip.api.search.browsing import FOLDER, KINDS
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.model.aggregate import METRICS
 from kvgossip.model.member import NODE_NAME_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX
 from kvgossip.node.contract.status import LagReason
+from kvgossip.service.browsing import FOLDER
+from kvgossip.service.caller import STALENESS_S_MAX
+from kvgossip.service.changes import TTL_S_MAX
 
 _STRING: Json = {"type": "string"}
 _FLAG: Json = {"type": "boolean"}

@@ -6,12 +6,11 @@ The router, ``/openapi.json`` and the tables of paths in docs/ read these rows. 
 from dataclasses import dataclass
 from typing import Protocol
 
-from kvgossip.api.access import Permit
 from kvgossip.api.http.answer import Response
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.request import Request
-from kvgossip.api.session import Sessions
 from kvgossip.model.rights import Act
+from kvgossip.service.service import Service
 
 READ, WRITE, OBSERVE, OPERATE = (Act.READ,), (Act.WRITE,), (Act.OBSERVE,), (Act.OPERATE,)
 ANY_ACCOUNT: tuple[Act, ...] = ()
@@ -19,19 +18,13 @@ NOBODY_ASKS = None
 """For what everybody may see, under whatever name they call the node."""
 
 
-class Way(Protocol):
-    """How a request comes to its handler (``api/routes/ways.py``)."""
+class Adapter(Protocol):
+    """How a request reaches its handler (``api/routes/adapters.py``)."""
 
     async def answer(
-        self,
-        sessions: Sessions,
-        route: "Route",
-        request: Request,
-        rest: str,
-        query: str,
-        permit: Permit,
+        self, service: Service, route: "Route", request: Request, rest: str, text: str
     ) -> Response:
-        """``rest`` is what follows the prefix of the path, and ``query`` the query; both as they were sent.
+        """``rest`` is what follows the prefix of the path, and ``text`` the query; both as they were sent.
 
         Raises ``ProblemError`` or another ``KvGossipError``.
         """
@@ -56,7 +49,7 @@ class Route:
     method: str
     path: str
     """With a name in braces where the path of a request has that of a key, a member or a write."""
-    way: Way
+    adapter: Adapter
     rights: tuple[Act, ...] | None
     """What an account needs for it: all of these, for the key or the prefix that the request names."""
     summary: str
@@ -78,7 +71,7 @@ class Route:
 
 def reading(
     path: str,
-    way: Way,
+    adapter: Adapter,
     rights: tuple[Act, ...] | None,
     summary: str,
     *good: Good,
@@ -89,6 +82,6 @@ def reading(
     """GET, and HEAD with the same answer but no body."""
     bare = tuple(Good(g.status, g.description, g.headers) for g in good)
     return (
-        Route("GET", path, way, rights, summary, good, problems, query, headers),
-        Route("HEAD", path, way, rights, f"{summary} (headers only)", bare, problems, query, headers),
+        Route("GET", path, adapter, rights, summary, good, problems, query, headers),
+        Route("HEAD", path, adapter, rights, f"{summary} (headers only)", bare, problems, query, headers),
     )

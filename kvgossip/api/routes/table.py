@@ -11,12 +11,12 @@ from functools import cache
 from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.request import Request
 from kvgossip.api.routes import openapi
+from kvgossip.api.routes.adapters import plain
 from kvgossip.api.routes.of_collections import OF_COLLECTIONS
 from kvgossip.api.routes.of_keys import OF_KEYS
 from kvgossip.api.routes.of_operators import OF_OPERATORS
 from kvgossip.api.routes.of_pages import OF_PAGES
 from kvgossip.api.routes.route import ANY_ACCOUNT, Good, Route, reading
-from kvgossip.api.routes.ways import Plain
 from kvgossip.runtime.node import Node
 
 
@@ -45,7 +45,7 @@ TABLE: tuple[Route, ...] = (
     *OF_PAGES,
     *reading(
         "/openapi.json",
-        Plain(_describe),
+        plain(_describe),
         ANY_ACCOUNT,
         "Get this OpenAPI document",
         Good(200, "The OpenAPI document", schema="Object"),

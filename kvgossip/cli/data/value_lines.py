@@ -16,14 +16,14 @@ from msgspec.json import Decoder
 from msgspec.structs import replace
 
 from kvgossip.api.batches.batch_line import UNREADABLE, explain, is_session, read_operation
-from kvgossip.api.batches.operation import Put, value_of
+from kvgossip.api.batches.operation import Put, write_of
 from kvgossip.api.batches.returned_line import ReturnedLine, as_put
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.cli.data.changes import Wanted
 from kvgossip.cli.files.text_lines import TextLine, read_text_lines
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.plural import counted
-from kvgossip.errors import LocalError
+from kvgossip.errors import KvGossipError, LocalError
 from kvgossip.model.ids import Key, Kind, kind_of, make_key
 from kvgossip.model.value import Value
 
@@ -92,10 +92,11 @@ def read_line(line: TextLine, now_ms: int) -> Wanted:
     """The key of a line and its values; a ``ttl`` begins at ``now_ms``. Raises ``WrongLineError``."""
     try:
         puts = _read_puts(line.text)
-        return puts[0].key(), tuple(value_of(put, now_ms) for put in puts)
+        key = puts[0].key()
+        return key, tuple(value for put in puts if (value := write_of(put, key, now_ms).value) is not None)
     except UNREADABLE:
         return _read_empty(line)
-    except (ProblemError, LocalError) as error:
+    except (ProblemError, KvGossipError) as error:
         raise WrongLineError(error) from None
 
 

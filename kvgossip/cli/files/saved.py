@@ -12,14 +12,14 @@ from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
 from kvgossip.errors import BackupError, EncodingError
 from kvgossip.model.clock import NodeClock
-from kvgossip.model.entry import Entry, live_values
+from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Key, Kind, is_element, kind_of, name_of, whole_of
 from kvgossip.model.member_encoding import decode_member
-from kvgossip.model.tallies.counted import shown_element
 from kvgossip.model.tallies.end import End
 from kvgossip.model.tallies.end_row import EndRow
 from kvgossip.model.value import Value
 from kvgossip.node.members.peers import META_MEMBERS
+from kvgossip.node.reading.view import view_of
 from kvgossip.node.writing.clock_record import read_clock
 from kvgossip.store.backup_file import About, BackupReader, SavedRow
 
@@ -53,10 +53,8 @@ class ValuesOf:
             self._whole, self._end = key, entry.end
         if isinstance(entry, EndRow) or kind_of(key) is Kind.RECEIPT:
             return ()
-        if not is_element(key):
-            return live_values(entry, self._now_ms)
-        value = shown_element(entry, self._now_ms, end=self._end if whole_of(key) == self._whole else None)
-        return () if value is None else (value,)
+        end = self._end if is_element(key) and whole_of(key) == self._whole else None
+        return tuple(view_of(key, entry, "", self._now_ms, end).values)
 
 
 @contextmanager

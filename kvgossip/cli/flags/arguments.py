@@ -5,8 +5,8 @@ import sys
 from pathlib import Path
 from typing import TypeAlias
 
-from kvgossip.api.http.duration import parse_duration_ms
 from kvgossip.cli.flags.nodes import ABOUT_ONE_NODE, TIMEOUT_S
+from kvgossip.service.duration import parse_duration_ms
 
 DEFAULT_URL = "http://127.0.0.1:7700"
 OUTPUTS = ("table", "json", "plain")

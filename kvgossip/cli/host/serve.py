@@ -286,12 +286,10 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     import asyncio
     import logging
 
-    from kvgossip.api.server import start_api
     from kvgossip.cli.host.ready_line import print_when_ready
     from kvgossip.errors import CorruptRowError, DamagedError, StoreError, why_not_bound
     from kvgossip.node.contract.effects import Event
-    from kvgossip.runtime.addresses.endpoint import Endpoint
-    from kvgossip.runtime.links.websocket import bind
+    from kvgossip.ports.client_ports import ClientPorts
     from kvgossip.runtime.loop import freeze_what_started, pause_collections
     from kvgossip.runtime.measuring.log import Log, LogHandler
     from kvgossip.runtime.node import Node
@@ -305,7 +303,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
 
     stopping.start(ask_to_stop)
     try:
-        listening = bind(Endpoint.parse(settings.listen))
+        ports = ClientPorts(settings.listen)
     except OSError as error:
         raise CommandError(f"listen {settings.listen} cannot be used: {why_not_bound(error)}") from None
     log = Log(node=settings.node, cluster=settings.cluster)
@@ -323,7 +321,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
             settings,
             log=log,
             asked_to_stop=asked_to_stop,
-            api_bound=Endpoint.of(listening),
+            api_bound=ports.http_bound,
             on_commit=pause_collections,
         )
         await node.start()
@@ -333,7 +331,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     except (SettingsError, StoreError) as error:
         log.close()
         raise CommandError(str(error)) from None
-    api = await start_api(node, listening)
+    await ports.serve(node)
     freeze_what_started()
     telling = asyncio.create_task(print_when_ready(node))
     has_new_secret = await _first_secret_or(asked_to_stop, settings)
@@ -342,7 +340,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     stopping.limit()
     telling.cancel()
     await node.drain()  # meanwhile the API says that it is not ready
-    await asyncio.gather(node.stop(), api.close())
+    await asyncio.gather(node.stop(), ports.close())
     log.close()
     starts_anew = has_new_secret and not stopping.is_asked
     if node.is_hung and not starts_anew:

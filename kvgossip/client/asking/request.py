@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from email.message import Message
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from kvgossip.client.asking.operation import Operation
 from kvgossip.client.errors import Refused, RequestError, refused
 
 T = TypeVar("T")
@@ -29,6 +30,7 @@ class Request(NamedTuple):
     """Whether a write may be done twice."""
     must_be_from_node: bool = False
     """Whether a success counts only if it shows that a node sent it, and not a proxy's error page."""
+    operation: Operation | None = None
 
     @property
     def idempotency_key(self) -> str | None:
@@ -128,6 +130,8 @@ class Call(NamedTuple, Generic[T]):
     request: Request
     read: Callable[[Reply], T]
     """Raises ``RequestError`` if the node refused it."""
+    finish: Callable[[Any], T] | None = None
+    """Turns the result of the request's ``operation`` into that of the call, if they differ."""
 
 
 def number_call(request: Request, field: str) -> Call[int]:

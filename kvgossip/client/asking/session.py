@@ -29,6 +29,10 @@ TOKENS_MAX = 16
 LOST_TOKENS_MAX = 4_096
 WARNING_PAUSE_S = 60.0
 """One lost node ends many sessions, of threads and of browsers. They share one warning."""
+SESSION_LOST = (
+    "no reachable node has all the writes that this client has seen, so it starts a new session; reads may"
+    " miss those writes until the node that has them is back"
+)
 _TOKEN = re.compile(r"[\w-]+", re.ASCII)
 _log = logging.getLogger("kvgossip.client")
 _PROBE = "/v1/kv?keys&limit=1&max-wait=0"
@@ -119,11 +123,7 @@ class Session:
         losses.tokens.update(tokens.copy().values())
         if now_s - losses.warned_s >= WARNING_PAUSE_S:
             losses.warned_s = now_s
-            _log.warning(
-                "no reachable node has all the writes that this client has seen, so it starts a new session;"
-                " reads may miss those writes until the node that has them is back"
-                " (strict_session=True raises an error instead)"
-            )
+            _log.warning("%s (strict_session=True raises an error instead)", SESSION_LOST)
 
 
 def _distinct(tokens: _Tokens) -> list[str]:

@@ -7,6 +7,7 @@ again has been deleted.
 
 import logging
 
+from kvgossip.client.asking.operation import Operation
 from kvgossip.client.asking.request import Request, describe_problem
 from kvgossip.client.asking.targets import FLAG, prefix_target, read_prefix_text
 from kvgossip.client.entry import Change, Entry
@@ -32,10 +33,11 @@ class Mirror(Subscription[Change]):
     def request(self) -> Request:
         if not self.token:
             self._again = set()
-        return super().request()._replace(must_be_from_node=True)
+        operation = Operation("watch", "kv", self.prefix, token=self.token)
+        return super().request()._replace(must_be_from_node=True, operation=operation)
 
-    def take(self, line: bytes) -> list[Change]:
-        if not line.endswith(b"\n"):
+    def take(self, line: bytes | Event) -> list[Change]:
+        if isinstance(line, bytes) and not line.endswith(b"\n"):
             return []  # a connection broke in the middle, and a proxy has hidden that
         is_skipped = self._only_new and not self.is_present
         changes = super().take(line)
@@ -66,9 +68,11 @@ class Mirror(Subscription[Change]):
             return [Change(key, None)] if self.etags.pop(key, None) is not None else []
         if self._again is not None:
             self._again.add(key)
-        if self.etags.get(key) == event["etag"]:
+        entry = (
+            event["entry"] if "entry" in event else Entry.of_json(key, event)
+        )  # an embedded node sends one
+        if self.etags.get(key) == entry.etag:
             return []
-        entry = Entry.of_json(key, event)
         self.etags[key] = entry.etag
         return [Change(key, entry)]
 

@@ -33,10 +33,10 @@ class Subscription(ABC, Generic[T]):
         target = f"{self.target}&token={quote(self.token)}" if self.token else self.target
         return Request("GET", target, is_streamed=True, is_answered_at_once=True)
 
-    def take(self, line: bytes) -> list[T]:
+    def take(self, line: bytes | Event) -> list[T]:
         """Return the items of a line. Raises ``RequestError`` if it reports an error or is not an event."""
         try:
-            event = json.loads(line)
+            event = line if isinstance(line, dict) else json.loads(line)
             kind, items = event["event"], self._items_of(event)
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             raise NoNode("the server is not a kvgossip node; correct the URL", status=200) from None

@@ -22,18 +22,18 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.dot import Dot
 from kvgossip.model.frontier import FIRST, Frontier
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.mv import MvEntry
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.tokens.session import Session, decode_session, encode_session
 from kvgossip.model.value import Value
 from kvgossip.node.contract.status import Copies
 from kvgossip.node.copies import Goal, Part
+from kvgossip.node.reading.view import View
 from kvgossip.node.replica import Replica
 from kvgossip.sim.world.checker import Visit
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.history import Operation, Outcome
 from kvgossip.sim.world.node import SimNode
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.register import Register, as_register
 from kvgossip.sim.world.scheduler import MS
 
 PAUSE_MS = 1_500
@@ -133,12 +133,12 @@ class Visitors:
             visitor.begin_anew()
             session = Session()
         try:
-            entry = self._read(visitor, session, node, key)
+            view = self._read(visitor, session, node, key)
         except CorruptRowError:  # the client is answered 500
             self._pause(visitor)
             return
         if visitor.only is None and rng.random() < WRITES:
-            self._write(visitor, node, key, entry)
+            self._write(visitor, node, key, view)
         else:
             self._pause(visitor)
 
@@ -148,26 +148,25 @@ class Visitors:
             return False
         return self._cluster.agreed_in[replica.frontier.name] != self._cluster.agreed_in[frontier.name]
 
-    def _read(self, visitor: _Visitor, session: Session, node: SimNode, key: Key) -> Register | None:
+    def _read(self, visitor: _Visitor, session: Session, node: SimNode, key: Key) -> View:
         assert node.replica is not None
-        entry, _ = self._cluster.requests.read(node, key)
+        view = self._cluster.requests.read(node, key)
+        entry = None if view.entry is None else as_register(view.entry)
         before, wrote = visitor.read.get(key), visitor.wrote.get(key)
         client = f"{visitor.name}, session {visitor.session_count},"
         visit = Visit(client, key, entry, before, wrote, node.replica.frontier)
         for checker in self._cluster.checkers:
             checker.on_visited(visit)
         visitor.read[key] = entry
-        self._go_on(visitor, session, () if entry is None else entry.dots(), node)
-        return entry
+        self._go_on(visitor, session, view.dots(), node)
+        return view
 
-    def _write(self, visitor: _Visitor, node: SimNode, key: Key, entry: Register | None) -> None:
+    def _write(self, visitor: _Visitor, node: SimNode, key: Key, view: View) -> None:
         """Replace what was just read."""
         visitor.write_count += 1
         value = Value(b"%d of %s" % (visitor.write_count, visitor.name.encode()))
-        context, shown = None, frozenset[tuple[bytes, str]]()
-        if isinstance(entry, MvEntry):
-            live = entry.live(self._cluster.requests.wall_ms(node))
-            context, shown = entry.cover, frozenset(s.value[:2] for s in live if s.value is not None)
+        context = view.context
+        shown = frozenset(() if context is None else (value[:2] for value in view.values))
         answer = partial(self._end_write, visitor, node)
         self._cluster.requests.write(node, key, value, context, answer, shown=shown)
 

@@ -18,7 +18,6 @@ from typing import NamedTuple
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.cover import Cover
 from kvgossip.model.ids import Key, Kind, kind_of, make_key
-from kvgossip.model.mv import MvEntry
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import NO_CONDITION, Condition, Write
 from kvgossip.sim.faults.storms import WORK_US, Storm
@@ -157,16 +156,15 @@ class Workload:
         """Read a key. A client that sends its last context gets it back joined with the new one."""
         if client.node.is_frozen:
             return
-        entry, etag = self._cluster.requests.read(client.node, key)
-        client.etags[key] = etag
-        if isinstance(entry, MvEntry):
-            live = entry.live(self._cluster.requests.wall_ms(client.node))
-            shown = frozenset(sibling.value[:2] for sibling in live if sibling.value is not None)
+        view = self._cluster.requests.read(client.node, key)
+        client.etags[key] = view.version
+        if view.context is not None:
+            shown = frozenset(value[:2] for value in view.values)
             before = client.seen.get(key)
             if before is None or client.rng.random() >= self._habits.contexts:
-                client.seen[key] = HeldContext(entry.cover, shown)
+                client.seen[key] = HeldContext(view.context, shown)
             else:
-                client.seen[key] = HeldContext(entry.cover.join(before.context), shown | before.shown)
+                client.seen[key] = HeldContext(view.context.join(before.context), shown | before.shown)
 
     def _write(self, client: _Client, key: Key) -> None:
         """Send a write; sometimes several in one request, or a conditional one twice, so that both race."""

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 
-from kvgossip.sim.tallies import comebacks, late_news, one_server, two_sides
+from kvgossip.sim.tallies import comebacks, late_news, one_server, ranges, two_sides
 from kvgossip.sim.world.checker import Violation
 
 EXPERIMENTS: dict[str, Callable[[int], int]] = {
@@ -11,6 +11,7 @@ EXPERIMENTS: dict[str, Callable[[int], int]] = {
     "two_sides": two_sides.run,
     "late_news": late_news.run,
     "comebacks": comebacks.run,
+    "ranges": ranges.run,
 }
 
 

@@ -258,4 +258,37 @@ TALLY_MUTANTS: tuple[Mutant, ...] = (
         "TwoSides",
         experiment="two_sides",
     ),
+    # -- reads, scans and range deletes
+    Mutant(
+        "a-read-ignores-the-ttl-of-the-collection",
+        "node/reading/view.py",
+        "shown_element(entry, wall_ms, end=end)",
+        "shown_element(entry, wall_ms, end=None)",
+        "AsOneServer",
+        experiment="one_server",
+    ),
+    Mutant(
+        "a-reverse-scan-repeats-a-group",
+        "node/reading/scan.py",
+        "Key(group) if self.reverse else upper_bound(group)",
+        "key if self.reverse else upper_bound(group)",
+        "ScansAreExact",
+        experiment="ranges",
+    ),
+    Mutant(
+        "a-range-delete-removes-later-writes",
+        "node/reading/range_delete.py",
+        "any(dot.counter <= self._clock.greatest(dot.writer) for dot in dots)",
+        "True",
+        "RangeDeletes",
+        experiment="ranges",
+    ),
+    Mutant(
+        "a-range-delete-is-unconditional",
+        "node/reading/range_delete.py",
+        ", condition=Condition(if_match=(view.version,))",
+        "",
+        "RangeDeletes",
+        experiment="ranges",
+    ),
 )

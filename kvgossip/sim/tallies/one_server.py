@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import NamedTuple
 
-from kvgossip.model.ids import Key, Kind, make_element, make_key, make_whole
+from kvgossip.model.ids import Key, Kind, elements_of, make_element, make_key, make_whole
 from kvgossip.model.tallies.counted import number_of
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Add, Change, Drop, Touch, Write
@@ -95,9 +95,10 @@ def run(seed: int) -> int:
         now_ms = WALL_MS + trio.now_ms
         server.expire(now_ms)
         node, change = rng.choice(trio.nodes), _draw_change(rng, now_ms)
-        trio.change(node, change)
-        for key in FIELDS if isinstance(change, Drop) else ():  # what has no end goes one by one
-            trio.change(node, Write(key, None))
+        if isinstance(change, Drop):
+            trio.delete_range(node, elements_of(WHOLE)[0])
+        else:
+            trio.change(node, change)
         server.apply(change)
         done.append((trio.now_ms, node.address, change))
         trio.advance(HEARD_MS)

@@ -3,15 +3,15 @@
 The caller moves the time. Nothing else happens by itself, so a judge can say what each must show.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from kvgossip.config import Tuning
-from kvgossip.model.ids import Key, is_element, whole_of
-from kvgossip.model.stamp import STAMP_ZERO
-from kvgossip.model.tallies.counted import shown_value
-from kvgossip.model.tallies.end_row import EndRow
+from kvgossip.model.ids import Key, is_element
 from kvgossip.model.value import Value
 from kvgossip.node.contract.results import Outcomes, Refused, Unneeded, Written
+from kvgossip.node.reading.range_delete import RangeDelete
+from kvgossip.node.reading.scan import Scan
+from kvgossip.node.reading.view import read_view
 from kvgossip.node.writing.changes import Change
 from kvgossip.sim.world.instant import InstantCluster, Node
 
@@ -59,13 +59,19 @@ class Trio(InstantCluster):
 
     def read(self, node: Node, key: Key) -> Value | None:
         """What a client is shown of a key or an element."""
-        cut, wall_ms = STAMP_ZERO, self.wall_ms(node)
-        if is_element(key):
-            row = node.replica.get(whole_of(key))
-            cut = row.end.cut(wall_ms) if isinstance(row, EndRow) else STAMP_ZERO
-        entry = node.replica.get(key)
-        assert not isinstance(entry, EndRow)
-        return shown_value(entry, wall_ms, cut=cut)
+        return read_view(node.replica, key, lambda: self.wall_ms(node)).value
+
+    def delete_range(self, node: Node, prefix: Key, meanwhile: Callable[[], None] = lambda: None) -> None:
+        """Delete the keys with a prefix, or all elements of a collection. Others write ``meanwhile``."""
+        deletion = RangeDelete(Scan(prefix), node.replica.clock)
+        while not deletion.is_done:
+            changes = deletion.plan(node.replica, self.wall_ms(node))
+            if not is_element(prefix):  # the removal of an element is not conditional
+                meanwhile()
+            if changes:
+                are_written = [isinstance(self.change(node, change), Written) for change in changes]
+                deletion.record(changes, are_written, node.replica, self.wall_ms(node))
+            meanwhile()
 
     # -- operators
 

@@ -6,13 +6,9 @@ client sees.
 
 from collections.abc import Sequence
 
-from kvgossip.model.entry import live_values
-from kvgossip.model.ids import Key, is_element, whole_of
-from kvgossip.model.mv import MvEntry
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.model.tallies.end_row import EndRow
+from kvgossip.model.ids import Key, Kind
+from kvgossip.node.reading.scan import Scan
 from kvgossip.node.replica import Replica
-from kvgossip.sim.world.cluster import ROWS_MAX
 from kvgossip.sim.world.node import SimNode
 
 
@@ -32,14 +28,11 @@ def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
 
 
 def _read_all(replica: Replica, wall_ms: int) -> dict[Key, list[bytes]]:
-    rows = replica.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
-    ends = {key: entry.end for key, entry, _ in rows if isinstance(entry, EndRow)}
-    found = {}
-    for key, entry, _ in rows:
-        end = ends.get(whole_of(key)) if is_element(key) else None
-        visible = entry
-        if end is not None and isinstance(entry, MvEntry | CountedEntry):
-            visible = entry.closed(end.cut(wall_ms))
-        if values := live_values(visible, wall_ms):
-            found[key] = [value.body for value in values]
+    found: dict[Key, list[bytes]] = {}
+    for kind in Kind:
+        scan = Scan(Key(bytes([kind])))
+        while not scan.is_done:
+            found |= {
+                view.key: [value.body for value in view.values] for view in scan.step(replica, wall_ms).views
+            }
     return found

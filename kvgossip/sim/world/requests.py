@@ -12,6 +12,7 @@ from kvgossip.node.contract.effects import Done, Now
 from kvgossip.node.contract.results import Left, Outcomes, Refused, Ticket, Unneeded, Written
 from kvgossip.node.contract.status import Checked, Copies
 from kvgossip.node.copies import Goal
+from kvgossip.node.reading.view import View, read_view
 from kvgossip.node.replica import Replica
 from kvgossip.node.writing.changes import NO_CONDITION, Change, Condition, Write
 from kvgossip.node.writing.rows import RowError
@@ -104,18 +105,16 @@ class Requests:
         node.asked[operation.number] = operation
         return operation
 
-    def read(self, node: SimNode, key: Key) -> tuple[Register | None, str]:
-        """Read a key at a running node that is not frozen. Returns the entry, and its ETag or ``""``."""
+    def read(self, node: SimNode, key: Key) -> View:
+        """Read a register at a running node that is not frozen."""
         assert node.replica is not None
-        found = node.replica.read(key)
-        entry, etag = (None, "") if found is None else (as_register(found[0]), found[1])
-        if entry is not None:
-            etag = entry.version(etag, self.wall_ms(node))
+        view = read_view(node.replica, key, lambda: self.wall_ms(node))
+        entry = None if view.entry is None else as_register(view.entry)
         self._history.read_count += 1
         self._note(node, f"read {key!r} {entry is not None}")
         for checker in self._checkers:
             checker.on_read(node.name, key, entry)
-        return entry, etag
+        return view
 
     def wall_ms(self, node: SimNode) -> int:
         """The wall time that a node uses: its clock, corrected."""

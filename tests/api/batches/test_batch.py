@@ -21,6 +21,7 @@ from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key
 from kvgossip.node.writing.changes import Write
 from kvgossip.runtime.engine import Reply
+from kvgossip.service import pipeline
 from tests.api.served import Answer, Served, memory_node, read_to_end, serving
 
 Line = dict[str, object]
@@ -284,7 +285,7 @@ def test_lines_in_flight_are_bounded_and_answers_keep_their_order(monkeypatch: p
         asyncio.get_running_loop().call_later(0.001 * (len(writes[0].key) % 3), end)
 
     monkeypatch.setattr(node, "begin_writes", begin_slowly)
-    monkeypatch.setattr(batch, "LINES_IN_FLIGHT_MAX", 7)
+    monkeypatch.setattr(pipeline, "IN_FLIGHT_MAX", 7)
     puts = [{"op": "put", "key": "k" * (1 + i % 50), "value": "1"} for i in range(300)]
     with serving(node) as served:
         found = send(served, *(line for put in puts for line in (put, {"op": "get", "key": "none"})))
@@ -294,7 +295,7 @@ def test_lines_in_flight_are_bounded_and_answers_keep_their_order(monkeypatch: p
 
 
 def test_a_client_that_reads_nothing_is_not_read_from(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batch, "BYTES_IN_FLIGHT_MAX", 1 << 20)
+    monkeypatch.setattr(pipeline, "BYTES_IN_FLIGHT_MAX", 1 << 20)
     begun = 0
     with serving(memory_node()) as served:
         served.put("/v1/kv/big", b"x" * (1 << 20))

@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from kvgossip.api.batches import idempotency
+from kvgossip.service import idempotency
 from tests.api.batches.test_batch import Line, answers, problem
 from tests.api.served import Served
 

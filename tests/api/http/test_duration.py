@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.api.http.duration import parse_duration_ms
+from kvgossip.service.duration import parse_duration_ms
 from tests.api.served import Served
 
 

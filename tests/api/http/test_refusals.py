@@ -9,8 +9,7 @@ from kvgossip.model.cover import Cover
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused, Result
-from kvgossip.node.writing.changes import Condition
+from kvgossip.node.contract.results import Refusal, Refused
 from kvgossip.runtime.engine import Reply
 from kvgossip.store.memory import MemoryStore
 from tests.api.served import Served, memory_node, serving
@@ -47,11 +46,10 @@ def test_every_refusal_has_its_problem(
     def refuse_put(key: Key, value: Value, reply: Reply, *more: object) -> None:
         reply(Refused(reason, "why it was", context))
 
-    async def refuse(key: Key, seen: Cover | None, condition: Condition) -> Result:
-        return Refused(reason, "why it was", context)
-
     monkeypatch.setattr(served.node, "begin_put", refuse_put)
-    monkeypatch.setattr(served.node, "delete", refuse)
+    monkeypatch.setattr(
+        served.node, "begin_writes", lambda _, reply: reply(Refused(reason, "why it was", context))
+    )
     for method in ("PUT", "DELETE"):
         answer = served.call(method, "/v1/mv/refused", b"x")
         assert (answer.status, answer.problem) == EXPECTED[reason]

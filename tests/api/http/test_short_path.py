@@ -25,9 +25,7 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.model.kv import KvEntry
 from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import Condition
 from kvgossip.node.writing.rows import RowError
 from kvgossip.runtime.node import Node
 from kvgossip.store.base import Batch
@@ -292,10 +290,10 @@ def test_a_row_that_cannot_be_read_fails_its_own_get_and_a_client_that_left_none
 def test_a_bug_is_500_for_its_own_request_alone_as_on_the_long_path(monkeypatch: pytest.MonkeyPatch) -> None:
     show = kv.show
 
-    def show_but_one(node: Node, found: tuple[Entry, str] | None, condition: Condition) -> Answer:
-        if found is not None and isinstance(found[0], KvEntry) and found[0].value == Value(b"1"):
+    def show_but_one(view, condition) -> Answer:
+        if view.value == Value(b"1"):
             raise ValueError("planted")
-        return show(node, found, condition)
+        return show(view, condition)
 
     async def ask(request: bytes, is_short: bool) -> tuple[list[bytes], list[bool], int]:
         node = await filled(3)

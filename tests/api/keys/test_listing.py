@@ -7,8 +7,8 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from kvgossip.api.keys import listing
-from kvgossip.api.keys import walk as walk_module
+from kvgossip.node.reading import scan
+from kvgossip.service import ranges
 from tests.api.served import Served, memory_node, serving
 
 NAMES = ["a", "a/1", "a/2", "a/b/1", "a/b/2", "a0", "b", "b/", "c//d", "ä/1", "\x00", "\U0001f600"]
@@ -156,12 +156,12 @@ def test_a_cursor_survives_writes_before_behind_and_at_it(served: Served) -> Non
 def test_a_page_that_walked_far_enough_is_short_and_goes_on(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listing, "LIST_ROWS_MAX", 2)
-    monkeypatch.setattr(walk_module, "STEP_ROWS", 2)
+    monkeypatch.setattr(ranges, "PAGE_ROWS_MAX", 2)
+    monkeypatch.setattr(scan, "STEP_ROWS", 2)
     assert len(cast(list[object], page(served)["items"])) <= 2
     assert keys(served) == in_order(NAMES)
     assert keys(served, reverse="true", separator="/")[::-1] == keys(served, separator="/")
-    monkeypatch.setattr(listing, "LIST_BYTES_MAX", 1)
+    monkeypatch.setattr(ranges, "PAGE_BYTES_MAX", 1)
     assert keys(served) == in_order(NAMES)
 
 
@@ -171,7 +171,7 @@ def test_a_long_walk_lets_other_work_go_on(served: Served, monkeypatch: pytest.M
     async def pause(delay_s: float) -> None:
         pauses.append(delay_s)
 
-    monkeypatch.setattr(walk_module, "STEP_ROWS", 3)
+    monkeypatch.setattr(scan, "STEP_ROWS", 3)
     monkeypatch.setattr("asyncio.sleep", pause)
     page(served)
     assert len([delay_s for delay_s in pauses if delay_s == 0]) >= len(NAMES) // 3

@@ -6,8 +6,9 @@ from typing import Any, cast
 
 import pytest
 
-from kvgossip.api.keys import listing, walk
 from kvgossip.errors import CorruptRowError
+from kvgossip.node.reading import scan
+from kvgossip.service import ranges
 from tests.api.served import Answer, Served
 
 KINDS = ["kv", "mv"]
@@ -64,7 +65,7 @@ def test_a_page_with_values_ends_after_some_bytes_of_them(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(served, "kv", "bytes/", 5)
-    monkeypatch.setattr(listing, "LIST_VALUES_BYTES_MAX", 10)
+    monkeypatch.setattr(ranges, "PAGE_VALUES_BYTES_MAX", 10)
     page = served.get("/v1/kv?prefix=bytes/&values").json()
     assert [item["key"] for item in cast(list[dict[str, str]], page["items"])] == ["bytes/000", "bytes/001"]
     assert len(items(served, f"/v1/kv?prefix=bytes/&values&cursor={page['cursor']}")) == 2
@@ -77,7 +78,7 @@ def test_a_stream_has_all_items_of_all_pages(
     served: Served, monkeypatch: pytest.MonkeyPatch, kind: str, shown: str
 ) -> None:
     fill(served, kind, "stream/", 12)
-    monkeypatch.setattr(walk, "STEP_ROWS", 5)
+    monkeypatch.setattr(scan, "STEP_ROWS", 5)
     target = f"/v1/{kind}?prefix=stream/{shown}"
     page = served.get(target).json()
     assert page["cursor"] is None
@@ -100,13 +101,13 @@ def test_a_stream_that_breaks_off_says_why_and_does_not_end_as_if_it_were_whole(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(served, "kv", "torn/", 3)
-    monkeypatch.setattr(walk, "STEP_ROWS", 2)
-    scan = served.node.replica.scan
+    monkeypatch.setattr(scan, "STEP_ROWS", 2)
+    read = served.node.replica.scan
 
     def tear(start: Any, *more: Any, **named: Any) -> Any:
         if start.endswith(b"001\0"):
             raise CorruptRowError("a row is torn")
-        return scan(start, *more, **named)
+        return read(start, *more, **named)
 
     monkeypatch.setattr(served.node.replica, "scan", tear)
     with pytest.raises(IncompleteRead) as broken:

@@ -9,10 +9,10 @@ from typing import cast
 
 import pytest
 
-from kvgossip.api.keys import prefix_delete, walk
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.value import Value
 from kvgossip.node.contract.results import Refusal, Refused
+from kvgossip.node.reading import range_delete, scan
 from kvgossip.node.writing.changes import Write
 from kvgossip.runtime.engine import Reply
 from tests.api.operators.test_members import QUICK, joined, until
@@ -34,7 +34,7 @@ def fill(served: Served, kind: str, prefix: str, number: int) -> None:
 def test_a_prefix_is_deleted_and_nothing_beside_it(
     served: Served, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    monkeypatch.setattr(walk, "STEP_ROWS", 4)
+    monkeypatch.setattr(scan, "STEP_ROWS", 4)
     for prefix in ("gone/", "gone", "gone0"):
         fill(served, kind, prefix, 10)
     answer = served.call("DELETE", f"/v1/{kind}?prefix=gone/")
@@ -49,8 +49,8 @@ def test_what_is_written_after_the_request_began_stays(
     served: Served, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     fill(served, kind, "race/", 9)
-    monkeypatch.setattr(walk, "STEP_ROWS", 3)
-    monkeypatch.setattr(prefix_delete, "WRITES_TOGETHER", 3)
+    monkeypatch.setattr(scan, "STEP_ROWS", 3)
+    monkeypatch.setattr(range_delete, "KEYS_TOGETHER", 3)
     begin = served.node.begin_writes
     written = ["race/000", "race/005", "race/new"]
 
@@ -90,8 +90,8 @@ def test_a_refusal_midway_says_how_far_it_came_and_the_request_can_be_repeated(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(served, "kv", "midway/", 9)
-    monkeypatch.setattr(walk, "STEP_ROWS", 2)
-    monkeypatch.setattr(prefix_delete, "WRITES_TOGETHER", 4)
+    monkeypatch.setattr(scan, "STEP_ROWS", 2)
+    monkeypatch.setattr(range_delete, "KEYS_TOGETHER", 4)
     begin, calls = served.node.begin_writes, []
 
     def refuse_second(writes: Sequence[Write], reply: Reply) -> None:
@@ -147,8 +147,8 @@ def test_a_delete_does_not_go_on_for_a_client_that_has_ended_the_connection(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(served, "kv", "ctrl-c/", 200)
-    monkeypatch.setattr(walk, "STEP_ROWS", 1)
-    monkeypatch.setattr(prefix_delete, "WRITES_TOGETHER", 1)
+    monkeypatch.setattr(scan, "STEP_ROWS", 1)
+    monkeypatch.setattr(range_delete, "KEYS_TOGETHER", 1)
     begin = served.node.begin_writes
     with socket.create_connection(("127.0.0.1", served.port), timeout=10) as client:
 
@@ -166,8 +166,8 @@ def test_a_delete_does_not_go_on_for_a_client_that_has_ended_the_connection(
 
 def test_a_command_that_is_killed_deletes_no_more(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(served, "kv", "killed/", 200)
-    monkeypatch.setattr(walk, "STEP_ROWS", 1)
-    monkeypatch.setattr(prefix_delete, "WRITES_TOGETHER", 1)
+    monkeypatch.setattr(scan, "STEP_ROWS", 1)
+    monkeypatch.setattr(range_delete, "KEYS_TOGETHER", 1)
     begin = served.node.begin_writes
 
     def kill_first(writes: Sequence[Write], reply: Reply) -> None:

@@ -11,11 +11,11 @@ the put or delete again, which resets the counter, so skipping the increment wou
 
 from hashlib import blake2b, sha256
 
-from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.keys.adding import RECEIPT_HEADER, RECEIPT_NAME
 from kvgossip.model.ids import Key
 from kvgossip.model.tallies.receipt import receipt_key
 from kvgossip.node.writing.changes import Add, Change, Write
+from kvgossip.service.changes import IDEMPOTENCY_KEY
+from kvgossip.service.errors import OperationError, Reason
 
 KEYS_MAX = 100_000
 """How many distinct keys are tracked for one batch. That takes about 10 MB until the batch ends."""
@@ -27,7 +27,7 @@ class BatchReceipts:
 
     def __init__(self, header: str) -> None:
         # Releases up to 0.3.0 accepted any header on a batch, so none is refused.
-        is_plain = RECEIPT_NAME.fullmatch(header)
+        is_plain = IDEMPOTENCY_KEY.fullmatch(header)
         self._name = header if is_plain else sha256(header.encode(errors="backslashreplace")).hexdigest()
         self._counts: dict[int, int] = {}
         """By the hash of a key, which is smaller than a long key: its increments so far, or ``_RESET``."""
@@ -35,7 +35,7 @@ class BatchReceipts:
     def assign(self, change: Change) -> Change:
         """Return ``change``, with a receipt if it is an increment that needs one.
 
-        Raises ``ProblemError`` (413) for an increment of a key beyond the first ``KEYS_MAX``.
+        Raises ``OperationError`` for an increment of a key beyond the first ``KEYS_MAX``.
         """
         if not isinstance(change, Add | Write):
             return change
@@ -46,9 +46,9 @@ class BatchReceipts:
                 self._counts[hashed] = _RESET
             return change
         if not has_room:
-            raise ProblemError(
-                Problem.TOO_MANY_CHANGES,
-                f"a batch with an {RECEIPT_HEADER} can increment only the first {KEYS_MAX} distinct keys"
+            raise OperationError(
+                Reason.TOO_MANY_CHANGES,
+                f"a batch with an Idempotency-Key can increment only the first {KEYS_MAX} distinct keys"
                 " that it writes; send the rest in another batch",
                 limit="idempotent_batch_keys_max",
                 limit_value=KEYS_MAX,

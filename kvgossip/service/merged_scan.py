@@ -2,7 +2,7 @@
 
 The store keeps each kind in a range of its own, so this is a merge of one sorted scan per kind. Rows are not
 decoded, which makes a search by name cheap. The event loop gets a turn before each read from the store, and a
-read is bounded in rows and bytes. As with a walk (``api/keys/walk.py``), only readable keys are met, the scan
+read is bounded in rows and bytes. As in ``node/reading/scan.py``, only readable keys are met, the scan
 is no snapshot, and its position is one key, which stays valid across writes and on every node.
 """
 
@@ -11,13 +11,10 @@ from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kvgossip.api.access import permit_of
-from kvgossip.api.http.health import check_ready
-from kvgossip.api.http.request import Request
-from kvgossip.api.keys.walk import STEP_BYTES, STEP_ROWS, behind
-from kvgossip.api.keys.whole_range import check_connected
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element, name_of, whole_of
-from kvgossip.runtime.node import Node
+from kvgossip.node.reading.scan import STEP_ROWS, Scan, upper_bound
+from kvgossip.node.reading.view import RowSource
+from kvgossip.service.caller import Caller
 
 
 class RawRow(NamedTuple):
@@ -32,27 +29,22 @@ class RawRow(NamedTuple):
 class MergedScan:
     """The readable rows of ``kinds`` whose names start with ``prefix``, tombstones included."""
 
-    def __init__(self, node: Node, request: Request, kinds: Iterable[Kind], prefix: bytes) -> None:
-        self._node = node
-        self._request = request
-        readable = permit_of(request).rights.readable
-        prefixes = [max(prefix, one) for one in readable if one.startswith(prefix) or prefix.startswith(one)]
-        self._scans = {kind: _KindScan(kind, prefixes) for kind in kinds}
+    def __init__(self, caller: Caller, kinds: Iterable[Kind], prefix: bytes) -> None:
+        self._caller = caller
+        self._scans = {kind: _KindScan(kind, caller.permit.readable(prefix)) for kind in kinds}
         self.rows_read = 0
         self.bytes_read = 0
 
     async def peek(self) -> RawRow | None:
         """The next row, which stays the next one; None at the end.
 
-        Raises ``CorruptRowError``, and ``ProblemError`` if the permission is revoked or the node stops.
+        Raises ``CorruptRowError``, and ``OperationError`` if the permission is revoked or the node stops.
         """
         for scan in self._scans.values():
-            while not scan.rows and scan.ranges:
+            while not scan.rows and not scan.scan.is_done:
                 await asyncio.sleep(0)
-                permit_of(self._request).check()
-                check_connected(self._request)
-                check_ready(self._node)
-                scan.read(self._node)
+                self._caller.check()
+                scan.read(self._caller.node.replica)
                 self.rows_read += len(scan.rows)
                 self.bytes_read += sum(len(row.data) for row in scan.rows)
         return min((scan.rows[0] for scan in self._scans.values() if scan.rows), default=None)
@@ -68,7 +60,7 @@ class MergedScan:
     def skip_prefix(self, prefix: bytes) -> None:
         """Move past all names that start with ``prefix``."""
         for kind, scan in self._scans.items():
-            scan.seek(_bound(kind, behind(prefix), is_after=False))
+            scan.seek(_bound(kind, upper_bound(prefix), is_after=False))
 
     def resume(self, position: Key) -> None:
         """Continue at the row with the key ``position``, or where it would be."""
@@ -78,30 +70,24 @@ class MergedScan:
 
 
 class _KindScan:
-    """The rows of one kind that were read ahead, and the ranges of keys that are still to be read."""
+    """The rows of one kind that were read ahead, and the scan that reads the rest."""
 
     def __init__(self, kind: Kind, prefixes: Iterable[bytes]) -> None:
         self._kind = kind
         # No set or map has a zero byte in its name: such a prefix would reach into the elements of one.
-        lows = [Key(bytes([kind]) + one) for one in prefixes if kind not in COLLECTIONS or 0 not in one]
-        self.ranges = deque((low, behind(low)) for low in lows)
+        allowed = [bytes([kind]) + one for one in prefixes if kind not in COLLECTIONS or 0 not in one]
+        self.scan = Scan(Key(bytes([kind])), allowed)
         self.rows = deque[RawRow]()
 
-    def read(self, node: Node) -> None:
-        low, high = self.ranges[0]
-        rows = node.replica.scan_bytes(low, high, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
-        self.seek(Key(rows[-1][0] + b"\0") if rows else high)
+    def read(self, source: RowSource) -> None:
+        rows = self.scan.raw_step(source, STEP_ROWS)
         self.rows.extend(RawRow(_name_in(key), self._kind, key, data) for key, data in rows)
 
     def seek(self, bound: Key) -> None:
         """Drop everything below ``bound``."""
         while self.rows and self.rows[0].key < bound:
             self.rows.popleft()
-        while self.ranges and self.ranges[0][1] <= bound:
-            self.ranges.popleft()
-        if self.ranges:
-            low, high = self.ranges[0]
-            self.ranges[0] = max(low, bound), high
+        self.scan.seek(max(bound, self.scan.position))
 
 
 def _name_in(key: Key) -> bytes:

@@ -1,0 +1,141 @@
+"""The answers to the lines of a batch: a JSON object for each way in which an operation can end."""
+
+from collections.abc import Mapping, Sequence
+
+import msgspec
+from msgspec import UNSET, Struct, UnsetType
+
+from kvgossip.api.http.answer import Json
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.keys.items import TOO_LARGE
+from kvgossip.api.keys.kv import NOT_FOUND_DETAIL
+from kvgossip.api.keys.siblings import sibling_json
+from kvgossip.config import ENTRY_BYTES_MAX
+from kvgossip.model.cover import Cover
+from kvgossip.model.ids import Kind, element_name, is_element, kind_of
+from kvgossip.model.secret import ClusterSecret
+from kvgossip.model.stamp import format_stamp
+from kvgossip.model.tokens.context import encode_context
+from kvgossip.model.value import DEFAULT_CONTENT_TYPE
+from kvgossip.node.contract.results import Unneeded, Written
+from kvgossip.node.reading.view import View
+from kvgossip.node.writing.changes import Change, Write
+
+
+class LineAnswer(Struct, gc=False, kw_only=True):
+    """The fields of every answer. The last one of a batch that broke off belongs to no line."""
+
+    name: str | UnsetType | None = msgspec.field(default=UNSET, name="key")
+    line: int | UnsetType = UNSET
+    """Counted from 1."""
+    status: int
+
+
+class WrittenAnswer(LineAnswer, kw_only=True, gc=False):
+    etag: str | UnsetType = UNSET
+    """A set or map as a whole has none."""
+    stamp: str
+    dot: str
+    context: str | UnsetType = UNSET
+    number: int | UnsetType = UNSET
+    """What an add has made of the number."""
+    expires_ms: int | UnsetType = UNSET
+
+
+class KvAnswer(LineAnswer, kw_only=True, gc=False):
+    etag: str
+    stamp: str
+    dot: str
+    value_base64: bytes
+    type: str
+    expires_ms: int | UnsetType = UNSET
+    kind: str | UnsetType = UNSET
+    """Only for an element, which is named so that the line can be sent back."""
+    member: str | UnsetType = UNSET
+    map_field: str | UnsetType = msgspec.field(default=UNSET, name="field")
+
+
+class MvAnswer(LineAnswer, kw_only=True, gc=False):
+    etag: str
+    stamp: str
+    context: str
+    siblings: Sequence[Mapping[str, Json]]
+
+
+class ProblemAnswer(LineAnswer, kw_only=True, gc=False):
+    """Has the fields that are headers in the answer to a single request."""
+
+    problem: Mapping[str, Json]
+    context: str | UnsetType = UNSET
+    deleted: bool | UnsetType = UNSET
+
+
+_encode = msgspec.json.Encoder().encode
+
+
+def show_written(secret: ClusterSecret, write: Change, outcome: Written | Unneeded) -> LineAnswer:
+    """Return the result of a change. Raises ``ProblemError`` (404) if there was nothing to touch."""
+    if isinstance(outcome, Unneeded):
+        if isinstance(write, Write):
+            return LineAnswer(status=204)
+        raise ProblemError(Problem.NOT_FOUND, NOT_FOUND_DETAIL)
+    dot, stamp, etag, created, seen, number, expires_ms = outcome
+    is_put = isinstance(write, Write) and write.value is not None
+    return WrittenAnswer(
+        status=200 if number is not None else 201 if created and is_put else 204,
+        number=UNSET if number is None else number,
+        expires_ms=expires_ms or UNSET,
+        etag=f'"{etag}"' if etag else UNSET,
+        stamp=format_stamp(stamp),
+        dot=str(dot),
+        context=UNSET if seen is None else encode_context(secret, write.key, seen),
+    )
+
+
+def show_view(secret: ClusterSecret, view: View, sent: Cover | None) -> LineAnswer:
+    """Return the result of a get, for a client that ``sent`` this context. Raises ``ProblemError``."""
+    key, value, cover = view.key, view.value, view.context
+    if cover is not None and view.size > ENTRY_BYTES_MAX:
+        headers = {} if sent is None else {"Kv-Context": encode_context(secret, key, sent)}
+        raise ProblemError(Problem.ENTRY_TOO_LARGE, TOO_LARGE, headers=headers)
+    context = (
+        "" if cover is None else encode_context(secret, key, cover if sent is None else cover.join(sent))
+    )
+    if value is None:
+        headers = {"Kv-Context": context} if context else {}
+        if view.is_deleted and not is_element(key):
+            headers["Kv-Deleted"] = "true"
+        raise ProblemError(Problem.NOT_FOUND, NOT_FOUND_DETAIL, headers=headers)
+    etag, stamp = f'"{view.version}"', format_stamp(view.stamp)
+    if context:
+        status, siblings = (
+            300 if len(view.siblings) > 1 else 200,
+            [sibling_json(one) for one in view.siblings],
+        )
+        return MvAnswer(status=status, etag=etag, stamp=stamp, context=context, siblings=siblings)
+    answer = KvAnswer(
+        status=200,
+        etag=etag,
+        stamp=stamp,
+        dot=str(view.dot),
+        value_base64=value.body,
+        type=value.content_type or DEFAULT_CONTENT_TYPE,
+        expires_ms=value.expires_ms or UNSET,
+    )
+    if is_element(key):
+        answer.kind, name = kind_of(key).name.lower(), element_name(key).decode()
+        answer.member, answer.map_field = (name, UNSET) if key[0] == Kind.SET else (UNSET, name)
+    return answer
+
+
+def show_problem(error: ProblemError) -> LineAnswer:
+    return ProblemAnswer(
+        status=error.problem.status,
+        problem=error.document,
+        context=error.headers.get("Kv-Context", UNSET),
+        deleted=True if "Kv-Deleted" in error.headers else UNSET,
+    )
+
+
+def encode_answer(answer: LineAnswer) -> bytes:
+    return _encode(answer) + b"\n"

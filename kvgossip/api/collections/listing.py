@@ -1,0 +1,58 @@
+"""The elements of a set or map as a page, a count, a sum or a stream, and the names of all sets or maps."""
+
+from functools import partial
+
+from kvgossip.api.collections.element import to_json
+from kvgossip.api.http.answer import Json, Response, json_line
+from kvgossip.api.http.query import Query, read_flag
+from kvgossip.api.http.request import Request
+from kvgossip.api.keys import json_lines
+from kvgossip.api.keys.items import describe_with_values
+from kvgossip.api.keys.listing import read_limit
+from kvgossip.model.ids import Key, Kind, element_name, kind_of, name_of, whole_of
+from kvgossip.node.reading.view import View
+from kvgossip.service import ranges
+from kvgossip.service.caller import Caller
+
+
+async def get(caller: Caller, request: Request, whole: Key, query: Query) -> Response:
+    scan = ranges.resume(
+        ranges.scan_elements(caller, whole, query.get("prefix", "").encode()), query.get("cursor")
+    )
+    if read_flag(query, "count"):
+        return json_line({"count": await ranges.count(caller, scan)})
+    if read_flag(query, "sum"):
+        total, count = await ranges.sum_numbers(caller, scan)
+        return json_line({"sum": total, "count": count})
+    if json_lines.is_wanted(request):
+        return await json_lines.stream(
+            caller, request, scan, partial(describe_with_values, caller.node.secret)
+        )
+    pairs, cursor = await ranges.read_page(caller, scan, read_limit(query), _name_and_value, has_values=True)
+    page: dict[str, Json] = (
+        {"members": list(dict(pairs))} if whole[0] == Kind.SET else {"fields": dict(pairs)}
+    )
+    answer = json_line({**page, "cursor": cursor})
+    expires_ms = ranges.collection_expiry_ms(caller, whole) if pairs else 0
+    answer.add_headers({"Vary": "Accept"} | ({"Kv-Expires": str(expires_ms)} if expires_ms else {}))
+    return answer
+
+
+async def names(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
+    """The names of the sets or maps that have an element, or as JSON Lines all their elements."""
+    is_stream = json_lines.is_wanted(request)
+    scan = (ranges.scan_keys if is_stream else ranges.scan_names)(caller, kind_of(prefix), name_of(prefix))
+    ranges.resume(scan, query.get("cursor"))
+    if is_stream:
+        return await json_lines.stream(
+            caller, request, scan, partial(describe_with_values, caller.node.secret)
+        )
+    found, cursor = await ranges.read_page(
+        caller, scan, read_limit(query), lambda view: name_of(whole_of(view.key)).decode()
+    )
+    return json_line({"keys": found, "cursor": cursor})
+
+
+def _name_and_value(view: View) -> tuple[str, Json]:
+    assert view.value is not None  # a scan returns live elements
+    return element_name(view.key).decode(), to_json(view.value)

@@ -1,0 +1,73 @@
+"""Keys and elements as JSON objects, for listings and watches. With its value, each is a valid batch line."""
+
+from base64 import b64encode
+
+from kvgossip.api.http.answer import Json
+from kvgossip.api.http.problem import Problem, problem_document
+from kvgossip.config import ENTRY_BYTES_MAX
+from kvgossip.model.ids import Key, Kind, element_name, is_element, kind_of, name_of, whole_of
+from kvgossip.model.secret import ClusterSecret
+from kvgossip.model.tokens.context import encode_context
+from kvgossip.model.value import DEFAULT_CONTENT_TYPE, Value
+from kvgossip.node.reading.view import View
+
+NAMES = {Kind.SET: "member", Kind.MAP: "field"}
+"""What an element is called."""
+TOO_LARGE = (
+    f"the siblings of this key total more than {ENTRY_BYTES_MAX} bytes; read it with a separate GET request"
+)
+
+
+def names_of(key: Key) -> dict[str, Json]:
+    if is_element(key):
+        return {"key": name_of(whole_of(key)).decode(), NAMES[kind_of(key)]: element_name(key).decode()}
+    return {"key": name_of(key).decode()}
+
+
+def describe(view: View) -> dict[str, Json]:
+    """Describe a live ``kv`` or ``mv`` key without its values."""
+    assert view.value is not None
+    item: dict[str, Json] = {
+        "key": name_of(view.key).decode(),
+        "etag": f'"{view.version}"',
+        "size": view.size,
+        "type": view.value.content_type or DEFAULT_CONTENT_TYPE,
+    }
+    return item | {"siblings": len(view.siblings)} if view.siblings else item
+
+
+def describe_with_values(secret: ClusterSecret, view: View) -> dict[str, Json]:
+    """Describe a live key or element. An ``mv`` key has ``values``, the latest last, and a ``context``."""
+    key, value, context = view.key, view.value, view.context
+    assert value is not None
+    if is_element(key):
+        item = {"kind": kind_of(key).name.lower(), **names_of(key)}
+        if key[0] == Kind.SET:
+            return item | _expiry_of(value)
+        return item | ({"type": value.content_type} if value.content_type else {}) | _content_of(value)
+    item = describe(view)
+    if context is None:
+        return item | _content_of(value)
+    if view.size > ENTRY_BYTES_MAX:
+        return item | {"problem": problem_document(Problem.ENTRY_TOO_LARGE, TOO_LARGE)}
+    item["values"] = [
+        {
+            "type": one.value.content_type or DEFAULT_CONTENT_TYPE,
+            "dot": str(one.dot),
+            **_content_of(one.value),
+        }
+        for one in sorted(view.siblings, key=lambda sibling: sibling.stamp)
+        if one.value is not None
+    ]
+    return item | {"context": encode_context(secret, key, context)}
+
+
+def _content_of(value: Value) -> dict[str, Json]:
+    try:
+        return {"value": value.body.decode(), **_expiry_of(value)}
+    except UnicodeDecodeError:
+        return {"value_base64": b64encode(value.body).decode(), **_expiry_of(value)}
+
+
+def _expiry_of(value: Value) -> dict[str, Json]:
+    return {"expires_ms": value.expires_ms} if value.expires_ms else {}

@@ -1,0 +1,76 @@
+"""A whole range of keys or elements as a stream of JSON Lines, in the memory of one step of the scan.
+
+A stream begins before it is known that it can be completed. If it cannot, its last line is a problem, and the
+connection is closed without the final chunk, so both the client and its file show the failure.
+"""
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator
+
+from kvgossip.api.http.answer import Json, Response
+from kvgossip.api.http.errors import problem_of
+from kvgossip.api.http.request import Request
+from kvgossip.api.session import HELD_BYTES, HELD_S, SESSION
+from kvgossip.api.stream import Stream
+from kvgossip.errors import KvGossipError
+from kvgossip.node.reading.scan import Scan
+from kvgossip.node.reading.view import View
+from kvgossip.service import ranges
+from kvgossip.service.caller import Caller, check_ready
+
+LINES_MEDIA = "application/x-ndjson"
+WRITE_BYTES = 64 << 10
+"""Lines are written together up to about this size."""
+
+
+def is_wanted(request: Request) -> bool:
+    """True if the client names JSON Lines in ``Accept``."""
+    accepted = ",".join(request.headers.getall("Accept", ()))
+    return any(part.partition(";")[0].strip().lower() == LINES_MEDIA for part in accepted.split(","))
+
+
+async def stream(caller: Caller, request: Request, scan: Scan, describe: Callable[[View], Json]) -> Response:
+    node, session, parts = caller.node, request.get(SESSION), _encode(caller, scan, describe)
+    answer = Stream(node, 200, {"Content-Type": LINES_MEDIA, "Vary": "Accept"})
+    held = bytearray()
+    if session is not None:
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + HELD_S
+        for lines in parts:
+            held += lines
+            if len(held) >= HELD_BYTES or loop.time() >= until_s:
+                break
+            await asyncio.sleep(0)
+    await answer.prepare(request)
+    if request.method == "HEAD":
+        return answer
+    try:
+        await answer.write(bytes(held))
+        await node.streams.admit()
+        for lines in parts:
+            await answer.write(lines)
+            await asyncio.sleep(0)
+            await node.streams.admit()
+            check_ready(node)
+    except KvGossipError as error:
+        problem = problem_of(error, what="a listing").document
+        await answer.write(json.dumps({"problem": problem}).encode() + b"\n")
+        raise ConnectionAbortedError("the listing was aborted") from None
+    if session is not None:
+        await answer.write(session.last_line())
+    await answer.write_eof()
+    return answer
+
+
+def _encode(caller: Caller, scan: Scan, describe: Callable[[View], Json]) -> Iterator[bytes]:
+    """Yield several lines at a time, and no bytes for a step that found no live key."""
+    for views in ranges.steps(caller, scan):
+        lines, size = list[bytes](), 0
+        for view in views:
+            lines.append(json.dumps(describe(view)).encode() + b"\n")
+            size += len(lines[-1])
+            if size >= WRITE_BYTES:
+                yield b"".join(lines)
+                lines, size = [], 0
+        yield b"".join(lines)

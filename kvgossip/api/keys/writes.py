@@ -1,0 +1,66 @@
+"""What all writes of one key or element share: the value of a PUT, and the headers that identify a version.
+
+``ETag`` is the version of an entry, which is the same on all nodes. ``Kv-Stamp`` and ``Kv-Dot`` are those of
+the write that is acknowledged or returned.
+"""
+
+from kvgossip.api.http.answer import Answer
+from kvgossip.api.http.body import read_body
+from kvgossip.api.http.form_hint import add_form_hint
+from kvgossip.api.http.problem import Problem
+from kvgossip.api.http.query import Query
+from kvgossip.api.http.request import Request
+from kvgossip.model.cover import Cover
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Key
+from kvgossip.model.stamp import Stamp, format_stamp
+from kvgossip.model.tokens.context import encode_context
+from kvgossip.node.contract.results import Written
+from kvgossip.node.writing.changes import Condition, Write
+from kvgossip.service import changes, operations
+from kvgossip.service.caller import Caller
+
+
+async def put(
+    caller: Caller,
+    request: Request,
+    key: Key,
+    query: Query,
+    condition: Condition,
+    context: Cover | None = None,
+) -> Answer:
+    """Store the body of a request. A TTL starts when the body has arrived."""
+    ttl = query.get("ttl")
+    changes.expiry_after(0, ttl)  # bad parameters are rejected before the body is read
+    content_type = changes.checked_content_type(request.headers.get("Content-Type", ""))
+    body = await read_body(request, problem=Problem.VALUE_TOO_LARGE, limit="value_bytes_max")
+    write = changes.put(
+        key, body, content_type, changes.expiry_after(caller.wall_ms(), ttl), context, condition
+    )
+    written = await operations.write(caller, write)
+    assert written is not None  # a PUT always writes
+    return add_form_hint(request, answer_write(caller, key, written, 201 if written.created else 204))
+
+
+async def delete(caller: Caller, key: Key, condition: Condition, context: Cover | None = None) -> Answer:
+    written = await operations.write(caller, Write(key, None, context, condition))
+    return Answer(204, {}) if written is None else answer_write(caller, key, written, 204)
+
+
+def answer_write(caller: Caller, key: Key, written: Written, status: int, body: bytes = b"") -> Answer:
+    lines = version_lines(written.etag, written.stamp, written.dot, written.expires_ms)
+    if written.context is not None:
+        lines += f"Kv-Context: {encode_context(caller.node.secret, key, written.context)}\r\n"
+    answer = Answer(status, lines, body)
+    answer.dot = written.dot
+    return answer
+
+
+def version_lines(etag: str, stamp: Stamp, dot: Dot | None, expires_ms: int = 0) -> str:
+    """Return the header lines of a version. A set or map as a whole has no ETag."""
+    if dot is None:
+        return ""
+    lines = f"Kv-Stamp: {format_stamp(stamp)}\r\nKv-Dot: {dot}\r\n"
+    if etag:
+        lines = f'ETag: "{etag}"\r\n{lines}'
+    return f"{lines}Kv-Expires: {expires_ms}\r\n" if expires_ms else lines

@@ -1,1 +1,0 @@
-"""Listing and searching the keys of all data types together."""

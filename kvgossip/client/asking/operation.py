@@ -1,0 +1,37 @@
+"""What a request means. An embedded node runs this directly, and ignores the request's HTTP form."""
+
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+Action = Literal[
+    "get", "put", "delete", "add", "touch", "batch", "write",
+    "names", "items", "count", "sum", "clear", "watch"
+]  # fmt: skip
+
+
+class Operation(NamedTuple):
+    """The result of an action is an ``Entry`` or None, ``Siblings``, a ``Written``, a number or a bool.
+
+    ``batch`` and ``write`` return the results of their ``parts``, and the listings a list and a cursor.
+    """
+
+    action: Action
+    kind: str
+    key: str | bytes
+    """A key, the name of a set or map, or a prefix."""
+    element: str | None = None
+    """A member or a field. For a listing or a count, the empty string stands for all elements of ``key``."""
+    body: bytes = b""
+    type: str = ""
+    duration: str | None = None
+    """The TTL of a write, or the maximum staleness of a read, in seconds."""
+    number: int = 0
+    """The amount of an increment, or the length of a page."""
+    token: str | None = None
+    """A causal context, an idempotency key, a cursor or a watch token."""
+    if_match: str | None = None
+    if_absent: bool = False
+    is_optional: bool = False
+    """If the precondition fails, the result is None and not an error."""
+    copies: int | str | None = None
+    parts: Sequence["Operation"] = ()

@@ -1,0 +1,54 @@
+"""Turns the results and errors of the service into those of the client."""
+
+from kvgossip.client.entry import Entry, Siblings
+from kvgossip.client.errors import Refused, refused
+from kvgossip.model.ids import element_name, is_element, name_of
+from kvgossip.model.secret import ClusterSecret
+from kvgossip.model.tokens.context import encode_context
+from kvgossip.model.value import DEFAULT_CONTENT_TYPE
+from kvgossip.node.reading.content_type import shown_type
+from kvgossip.node.reading.view import View
+from kvgossip.service.errors import Reason, classify
+
+_STATUSES = {
+    401: "unknown-account",
+    403: "missing-right",
+    409: "too-many-siblings stamps-exhausted not-a-number out-of-range old-member",
+    412: "precondition-failed",
+    413: "value-too-large entry-too-large too-many-changes",
+    415: "bad-content-type",
+    422: "key-reused",
+    429: "too-many-guesses",
+    500: "internal-error",
+    503: "not-ready overloaded behind stale read-only disk-failed row-unreadable outcome-unknown",
+    507: "disk-full",
+}
+STATUS = dict.fromkeys(Reason, 400) | {
+    Reason(one): n for n, names in _STATUSES.items() for one in names.split()
+}
+"""The client's errors have the status that a remote node would have returned."""
+
+
+def error_of(error: Exception) -> Refused:
+    cause = classify(error)
+    return refused(str(cause), status=STATUS[cause.reason], problem=cause.reason.value)
+
+
+def name_in(view: View) -> str:
+    return (element_name(view.key) if is_element(view.key) else name_of(view.key)).decode()
+
+
+def entry_of(name: str, view: View) -> Entry | None:
+    value = view.value
+    if value is None:
+        return None
+    return Entry(name, value.body, shown_type(value), f'"{view.version}"', value.expires_ms or None)
+
+
+def siblings_of(secret: ClusterSecret, view: View) -> Siblings:
+    name, cover = name_in(view), view.context
+    entries = tuple(
+        Entry(name, value.body, value.content_type or DEFAULT_CONTENT_TYPE, "", value.expires_ms or None)
+        for value in view.values
+    )
+    return Siblings(name, entries, "" if cover is None else encode_context(secret, view.key, cover))

@@ -1,0 +1,54 @@
+"""Gives the client's watches the events of a node in the same process."""
+
+from collections.abc import AsyncIterator
+from email.message import Message
+
+from kvgossip.client.asking.async_asker import AsyncAsker
+from kvgossip.client.asking.request import Reply, Request
+from kvgossip.client.asking.turn import Turn
+from kvgossip.client.following.subscription import Event
+from kvgossip.client.nodes.access import Access
+from kvgossip.client.nodes.node_url import NodeUrl
+from kvgossip.client.settings import TIMEOUT_S
+from kvgossip.embedded.results import entry_of, error_of, name_in
+from kvgossip.errors import KvGossipError
+from kvgossip.model.ids import Kind
+from kvgossip.runtime.node import Node
+from kvgossip.service.caller import Caller
+from kvgossip.service.watching import HEARTBEAT_S, Watcher, keys_target
+
+_THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
+
+
+class DirectWatches(AsyncAsker):
+    """Takes the place of the connections, which only watches still use."""
+
+    def __init__(self, node: Node) -> None:
+        super().__init__(Turn([_THIS_NODE]), timeout_s=TIMEOUT_S, access=Access())
+        self._caller = Caller(node)
+
+    async def ask(self, request: Request) -> Reply:
+        assert request.operation is not None
+        prefix, token = request.operation.key, request.operation.token or ""
+        events = self._events(str(prefix).encode(), token)
+        await anext(events)  # a watch that cannot begin fails here
+        return Reply(200, Message(), b"", events)
+
+    async def _events(self, prefix: bytes, token: str) -> AsyncIterator[Event]:
+        watcher = None
+        try:
+            watcher = Watcher(self._caller, keys_target(self._caller, (Kind.KV,), prefix), token=token)
+            yield {}
+            while watcher.ended is None:
+                events = await watcher.next_events(HEARTBEAT_S)
+                for name, token_after, view, *_ in [watcher.heartbeat()] if events is None else events:
+                    event: Event = {"event": name, "token": token_after or ""}
+                    if view is not None:
+                        event |= {"key": name_in(view), "entry": entry_of(name_in(view), view)}
+                    yield event
+            yield {"event": "end"}
+        except KvGossipError as error:
+            raise error_of(error) from None
+        finally:
+            if watcher is not None:
+                watcher.close()

@@ -1,0 +1,112 @@
+"""Why an operation failed, independent of the protocol. Each front end maps a ``Reason`` to its own code."""
+
+import logging
+from enum import Enum
+
+from kvgossip.errors import (
+    ContextError,
+    KeyNameError,
+    KvGossipError,
+    LimitError,
+    ReadFailedError,
+    StoreError,
+    TokenError,
+)
+
+BUG_DETAIL = "this is a bug; see the node's log for details"
+_log = logging.getLogger("kvgossip.api")
+
+
+class Reason(Enum):
+    """The values are the problem types of docs/HTTP.md. They include those of ``Refusal``."""
+
+    BAD_REQUEST = "bad-request"
+    BAD_KEY = "bad-key"
+    BAD_BODY = "bad-body"
+    BAD_CONTEXT = "bad-context"
+    BAD_PARAMETER = "bad-parameter"
+    BAD_TTL = "bad-ttl"
+    BAD_CURSOR = "bad-cursor"
+    BAD_TOKEN = "bad-token"
+    BAD_PRECONDITION = "bad-precondition"
+    BAD_CONTENT_TYPE = "bad-content-type"
+    VALUE_TOO_LARGE = "value-too-large"
+    ENTRY_TOO_LARGE = "entry-too-large"
+    TOO_MANY_CHANGES = "too-many-changes"
+    UNKNOWN_ACCOUNT = "unknown-account"
+    TOO_MANY_GUESSES = "too-many-guesses"
+    MISSING_RIGHT = "missing-right"
+    PRECONDITION_FAILED = "precondition-failed"
+    TOO_MANY_SIBLINGS = "too-many-siblings"
+    STAMPS_EXHAUSTED = "stamps-exhausted"
+    NOT_A_NUMBER = "not-a-number"
+    OUT_OF_RANGE = "out-of-range"
+    KEY_REUSED = "key-reused"
+    OLD_MEMBER = "old-member"
+    NOT_READY = "not-ready"
+    OVERLOADED = "overloaded"
+    BEHIND = "behind"
+    STALE = "stale"
+    READ_ONLY = "read-only"
+    DISK_FULL = "disk-full"
+    DISK_FAILED = "disk-failed"
+    ROW_UNREADABLE = "row-unreadable"
+    OUTCOME_UNKNOWN = "outcome-unknown"
+    INTERNAL_ERROR = "internal-error"
+
+
+class OperationError(KvGossipError):
+    """An operation failed. It stored nothing, unless the reason is ``OUTCOME_UNKNOWN``.
+
+    ``limit`` and ``limit_value`` name a limit that was exceeded. ``context`` is the causal context that the
+    client should keep.
+    """
+
+    def __init__(
+        self,
+        reason: Reason,
+        detail: str,
+        *,
+        limit: str | None = None,
+        limit_value: int | None = None,
+        context: str = "",
+        retry_after_s: int | None = None,
+    ) -> None:
+        super().__init__(detail)
+        self.reason = reason
+        self.limit = limit
+        self.limit_value = limit_value
+        self.context = context
+        self.retry_after_s = retry_after_s
+
+
+def classify(error: Exception, *, what: str = "a request") -> OperationError:
+    """Return what the client is told about any error. Unless it is at fault, log that ``what`` failed."""
+    match error:
+        case OperationError():
+            return error
+        case LimitError():
+            return OperationError(
+                Reason.BAD_KEY, str(error), limit=error.limit, limit_value=error.limit_value
+            )
+        case KeyNameError():
+            return OperationError(Reason.BAD_KEY, str(error))
+        case ContextError():
+            return OperationError(Reason.BAD_CONTEXT, str(error))
+        case TokenError():
+            return OperationError(Reason.BAD_TOKEN, str(error))
+        case ReadFailedError():
+            return OperationError(Reason.DISK_FAILED, f"{error}; retry, or use another node")
+        case StoreError():
+            _log.error("a read failed", exc_info=error)
+            detail = f"{error}; use another node, or stop this one and run `kvgossip repair`"
+            return OperationError(Reason.ROW_UNREADABLE, detail)
+    _log.error("%s failed", what, exc_info=error)
+    return OperationError(Reason.INTERNAL_ERROR, BUG_DETAIL)
+
+
+def partly_applied(
+    error: Exception, detail: str = "the request was only partly applied; repeat it to apply the rest"
+) -> OperationError:
+    """Return the error of an operation that had already stored something when ``error`` occurred."""
+    return OperationError(Reason.OUTCOME_UNKNOWN, f"{detail} (cause: {classify(error)})")

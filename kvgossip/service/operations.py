@@ -1,0 +1,158 @@
+"""Reads and writes of single keys and elements.
+
+Each checks the caller's permission, does the work, and records the result in the caller's session. Reads are
+plain functions, and the ``begin`` functions take a callback, so the most frequent requests need no task.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from kvgossip.config import ENTRY_BYTES_MAX
+from kvgossip.errors import KvGossipError
+from kvgossip.model.cover import Cover
+from kvgossip.model.ids import Key, Kind
+from kvgossip.model.rights import Act
+from kvgossip.model.tokens.context import encode_context
+from kvgossip.model.value import Value
+from kvgossip.node.contract.results import Outcomes, Refused, Result, Unneeded, Written
+from kvgossip.node.reading.scan import STEP_BYTES, STEP_ROWS
+from kvgossip.node.reading.view import View, read_view, read_views
+from kvgossip.node.writing.changes import Change, Condition, Write
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError, Reason, partly_applied
+
+REPLACED_BYTES_MAX = 16 << 20
+"""A commit reads every row that it replaces in one turn of the event loop, so their total size is bounded."""
+
+Outcome = Written | Unneeded | KvGossipError
+"""``Unneeded``: there was nothing to delete or to touch."""
+
+
+def read(caller: Caller, key: Key) -> View:
+    """Raises ``OperationError`` or ``CorruptRowError``."""
+    if caller.permit.is_limited:
+        caller.permit.demand_key(Act.READ, key)
+    view = read_view(caller.node.replica, key, caller.wall_ms)
+    if caller.has_session:
+        caller.note(view.dots())
+    return view
+
+
+def read_many(callers: Sequence[Caller], keys: Sequence[Key]) -> Sequence[View | KvGossipError]:
+    """Read one key for each caller, at half the cost of single reads. An error takes the place of its key."""
+    views: list[View | KvGossipError] = [*read_views(callers[0].node.replica, keys, callers[0].wall_ms())]
+    for index, caller in enumerate(callers):
+        try:
+            if caller.permit.is_limited:
+                caller.permit.demand_key(Act.READ, keys[index])
+        except OperationError as error:
+            views[index] = error
+        if caller.has_session and isinstance(view := views[index], View):
+            caller.note(view.dots())
+    return views
+
+
+def begin_put(
+    caller: Caller,
+    key: Key,
+    value: Value,
+    context: Cover | None,
+    condition: Condition,
+    reply: Callable[[Outcome], None],
+) -> None:
+    """A cheaper ``begin_writes`` for a single PUT."""
+    if caller.permit.is_limited:
+        caller.permit.demand_key(Act.WRITE, key)
+    caller.node.begin_put(key, value, lambda result: reply(_finish(caller, key, result)), context, condition)
+
+
+def begin_writes(caller: Caller, changes: Sequence[Change], reply: Callable[[list[Outcome]], None]) -> None:
+    """Make changes in one commit, each for itself. ``reply`` is called once they are durable or refused.
+
+    Raises ``OperationError`` if a permission is missing. Then nothing is written.
+    """
+    for change in changes if caller.permit.is_limited else ():
+        caller.permit.demand_key(Act.WRITE, change.key)
+
+    def finish(result: Result | KvGossipError) -> None:
+        each = result.of_each if isinstance(result, Outcomes) else (result,) * len(changes)
+        reply([_finish(caller, change.key, one) for change, one in zip(changes, each, strict=True)])
+
+    caller.node.begin_writes(changes, finish)
+
+
+async def write_each(caller: Caller, changes: Sequence[Change]) -> list[Outcome]:
+    """``begin_writes`` for coroutines."""
+    done: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
+    begin_writes(caller, changes, partial(_resolve, done))
+    return await done
+
+
+async def write(caller: Caller, change: Change) -> Written | None:
+    """Make one change durable. None if there was nothing to delete or to touch. Raises ``KvGossipError``."""
+    (outcome,) = await write_each(caller, (change,))
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome if isinstance(outcome, Written) else None
+
+
+async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | None]:
+    """Write several elements, in one commit unless they replace very large values.
+
+    Other nodes may show a part of the writes for a moment. Raises ``KvGossipError``; then nothing was stored,
+    unless the reason is ``OUTCOME_UNKNOWN``.
+    """
+    results: list[Written | None] = []
+    groups = await _group_into_commits(caller, writes)
+    refused = caller.node.replica.refusal_of_values()
+    if refused is not None and any(write.value is not None for write in writes):
+        raise error_of(caller, writes[0].key, refused)  # otherwise the removals alone would be stored
+    for group in filter(None, groups):
+        outcomes = await write_each(caller, group)
+        results += [outcome if isinstance(outcome, Written) else None for outcome in outcomes]
+        for outcome in outcomes:
+            if isinstance(outcome, Exception):
+                raise partly_applied(outcome) if any(results) else outcome
+    return results
+
+
+def error_of(caller: Caller, key: Key, refused: Refused) -> OperationError:
+    context = "" if refused.context is None else encode_context(caller.node.secret, key, refused.context)
+    return OperationError(Reason(refused.reason.value), refused.detail, context=context)
+
+
+def _finish(caller: Caller, key: Key, result: Result | KvGossipError) -> Outcome:
+    if isinstance(result, Written):
+        if caller.has_session:
+            caller.note((result.dot,))
+        return result
+    if isinstance(result, Refused):
+        return error_of(caller, key, result)
+    assert isinstance(result, Unneeded | KvGossipError)  # the other results answer other requests
+    return result
+
+
+def _resolve(done: asyncio.Future[list[Outcome]], outcomes: list[Outcome]) -> None:
+    if not done.done():  # otherwise nobody is waiting any more
+        done.set_result(outcomes)
+
+
+async def _group_into_commits(caller: Caller, writes: Sequence[Write]) -> list[Sequence[Write]]:
+    """A small request can name a thousand fields of 1 MiB each, which one commit would read at once."""
+    if len(writes) * ENTRY_BYTES_MAX <= REPLACED_BYTES_MAX or writes[0].key[0] == Kind.SET:
+        return [writes]
+    groups: list[Sequence[Write]] = []
+    first = group_bytes = step_bytes = 0
+    for index, (key, *_) in enumerate(writes):
+        rows = caller.node.replica.scan_bytes(key, Key(key + b"\0"), rows_max=1, bytes_max=STEP_BYTES)
+        size = len(rows[0][1]) if rows else 0
+        if group_bytes and group_bytes + size > REPLACED_BYTES_MAX:
+            groups.append(writes[first:index])
+            first, group_bytes = index, 0
+        group_bytes += size
+        step_bytes += size
+        if step_bytes >= STEP_BYTES or (index + 1) % STEP_ROWS == 0:
+            step_bytes = 0
+            await asyncio.sleep(0)
+    return [*groups, writes[first:]]

@@ -1,0 +1,178 @@
+"""Many operations of one client, in order and in bounded memory. It is not a transaction.
+
+A read sees the writes before it and none after it. Many writes are in flight at once, but their number and
+size are bounded, so a client that does not take its results cannot add more. Consecutive reads, or
+consecutive writes, form a *run* and start together, which costs half as much or less.
+"""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import takewhile
+from typing import Generic, TypeVar
+
+from kvgossip.model.ids import Key, is_element, whole_of
+from kvgossip.node.contract.results import Unneeded, Written
+from kvgossip.node.reading.view import View
+from kvgossip.node.writing.changes import Change
+from kvgossip.runtime.engine import STAGED_TOGETHER
+from kvgossip.service import operations
+from kvgossip.service.caller import Caller
+
+IN_FLIGHT_MAX = 256
+BYTES_IN_FLIGHT_MAX = 4 << 20
+"""The operations and results that a pipeline may hold before the next operation starts."""
+RUN_MAX = 64
+"""A run of this length takes about a millisecond; then other work has its turn."""
+ROWS_READ_MAX = 32
+"""Reading more at once gains nothing, and 32 values may already take 32 MiB."""
+
+R = TypeVar("R")
+Finish = Callable[[View | Written | Unneeded | Exception], tuple[R, int]]
+"""Turns the outcome of an operation into its result and the size of that in bytes. It must not raise."""
+
+
+class _Slot(Generic[R]):
+    __slots__ = ("change", "finish", "is_done", "key", "result", "size")
+    result: R
+
+    def __init__(self, key: Key, change: Change | None, finish: Finish[R], size: int) -> None:
+        self.key, self.change, self.finish, self.size, self.is_done = key, change, finish, size, False
+
+
+class Pipeline(Generic[R]):
+    """One task calls ``add``, ``flush`` and ``close``, while another one calls ``take_results``."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self._slots: deque[_Slot[R]] = deque()
+        self._bytes = 0
+        self._run: list[_Slot[R]] = []
+        """The latest operations, which have not started: all reads, or all writes."""
+        self._rows_read = 1
+        """How many rows are read at once, which is few while the values are large."""
+        self._writing: Counter[Key] = Counter()
+        self._is_closed = False
+        self._has_results = asyncio.Event()
+        self._has_progress = asyncio.Event()
+        """Set when results were taken or writes have ended."""
+
+    async def add(self, operation: Key | Change | Exception, finish: Finish[R], size: int = 0) -> None:
+        """Queue a read of a key, a change of about ``size`` bytes, or an error to report in its place.
+
+        A change that the caller may not make fails those next to it too, so check each with ``demand_key``.
+        """
+        while len(self._slots) >= IN_FLIGHT_MAX or self._bytes >= BYTES_IN_FLIGHT_MAX:
+            await (self.flush() if self._run else self._wait())
+        if isinstance(operation, Exception):
+            self._slots.append(_Slot(Key(b""), None, finish, 0))
+            self._finish(self._slots[-1], operation)
+            return
+        slot = (
+            _Slot(operation, None, finish, 0)
+            if isinstance(operation, bytes)
+            else _Slot(operation.key, operation, finish, size)
+        )
+        if self._run and (slot.change is None) is not (self._run[0].change is None):
+            await self.flush()
+        self._slots.append(slot)
+        self._bytes += slot.size
+        self._run.append(slot)
+        if len(self._run) == RUN_MAX:
+            await self.flush()
+            await asyncio.sleep(0)
+
+    async def flush(self) -> None:
+        """Start all operations that were added."""
+        run, self._run = self._run, []
+        if run and run[0].change is None:
+            await self._read_run(run)
+            return
+        for start in range(0, len(run), STAGED_TOGETHER):
+            slots = run[start : start + STAGED_TOGETHER]
+            self._writing.update([slot.key for slot in slots])
+            try:
+                changes = [slot.change for slot in slots if slot.change is not None]
+                operations.begin_writes(self._caller, changes, partial(self._end_writes, slots))
+            except Exception as error:
+                self._end_writes(slots, [error] * len(slots))
+
+    def close(self) -> None:
+        """No more operations will be added. Those that were not flushed are dropped."""
+        if self._run:
+            dropped, self._run = set(self._run), []
+            self._slots = deque(slot for slot in self._slots if slot not in dropped)
+        self._is_closed = True
+        self._has_results.set()
+
+    async def take_results(self) -> list[R] | None:
+        """Wait for the next results, in the order of their operations. None after the last one."""
+        while not self._slots or not self._slots[0].is_done:
+            if self._is_closed and not self._slots:
+                return None
+            self._has_results.clear()
+            await self._has_results.wait()
+        results, slots = [], self._slots
+        while slots and slots[0].is_done:
+            slot = slots.popleft()
+            results.append(slot.result)
+            self._bytes -= slot.size
+        self._has_progress.set()
+        return results
+
+    async def _wait(self) -> None:
+        self._has_progress.clear()
+        await self._has_progress.wait()
+
+    async def _read_run(self, run: list[_Slot[R]]) -> None:
+        start = 0
+        while start < len(run):
+            while self._must_wait(run[start]) or (
+                self._bytes >= BYTES_IN_FLIGHT_MAX and self._is_behind(run[start])
+            ):
+                await self._wait()
+            slots = run[start : start + self._rows_read]
+            if self._writing:
+                slots = list(takewhile(lambda slot: not self._must_wait(slot), slots))
+            start += self._read(slots)
+            if start < len(run):
+                await self._caller.node.streams.turns.take()
+
+    def _is_behind(self, slot: _Slot[R]) -> bool:
+        """True if an earlier slot is left, whose result will make room."""
+        return self._slots[0] is not slot
+
+    def _must_wait(self, read: _Slot[R]) -> bool:
+        """True while an earlier write of the key is in flight, or of the TTL of its collection."""
+        key = read.key
+        return key in self._writing or (is_element(key) and whole_of(key) in self._writing)
+
+    def _read(self, slots: list[_Slot[R]]) -> int:
+        """Finish as many reads as there is room for, and return how many."""
+        views: Sequence[View | Exception]
+        try:
+            views = operations.read_many([self._caller] * len(slots), [slot.key for slot in slots])
+        except Exception as error:
+            views = [error] * len(slots)
+        for count, (slot, view) in enumerate(zip(slots, views, strict=True), start=1):
+            self._finish(slot, view)
+            if self._bytes >= BYTES_IN_FLIGHT_MAX:
+                self._rows_read = count
+                return count
+        self._rows_read = min(2 * self._rows_read, ROWS_READ_MAX)
+        return len(slots)
+
+    def _end_writes(self, slots: list[_Slot[R]], outcomes: Sequence[Written | Unneeded | Exception]) -> None:
+        for slot, outcome in zip(slots, outcomes, strict=True):
+            if count := self._writing.pop(slot.key) - 1:
+                self._writing[slot.key] = count
+            self._finish(slot, outcome)
+        self._has_progress.set()
+
+    def _finish(self, slot: _Slot[R], outcome: View | Written | Unneeded | Exception) -> None:
+        slot.result, size = slot.finish(outcome)
+        self._bytes += size - slot.size
+        slot.size, slot.is_done = size, True
+        if slot is self._slots[0]:
+            self._has_results.set()

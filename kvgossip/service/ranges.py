@@ -1,0 +1,207 @@
+"""Operations on ranges of keys or elements: pages, counts, sums and deletion.
+
+They work in bounded steps, between which other requests run, so none of them is a snapshot.
+"""
+
+import asyncio
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from kvgossip.config import KEY_BYTES_MAX
+from kvgossip.errors import KvGossipError
+from kvgossip.model.ids import Key, Kind, elements_of, is_element, kind_of, make_element, name_of, whole_of
+from kvgossip.model.rights import Act
+from kvgossip.model.tallies.counted import number_of
+from kvgossip.node.contract.results import Written
+from kvgossip.node.reading.range_delete import RangeDelete
+from kvgossip.node.reading.scan import Scan
+from kvgossip.node.reading.view import View, expiry_ms, find_end
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError, Reason, partly_applied
+from kvgossip.service.operations import write_each
+
+PAGE_ROWS_MAX = 20_000
+"""How many rows one page reads, which takes half a second."""
+PAGE_BYTES_MAX = 64 << 20
+"""How many bytes of values one page reads."""
+PAGE_VALUES_BYTES_MAX = 4 << 20
+"""A page with values ends once it has this many bytes of them."""
+
+_CURSOR_FORMAT = 1
+_REVERSE = 0x80
+_CURSOR_CHARS_MAX = 2_048
+T = TypeVar("T")
+
+
+def scan_keys(
+    caller: Caller,
+    kind: Kind,
+    prefix: bytes = b"",
+    *,
+    start: bytes = b"",
+    end: bytes | None = None,
+    reverse: bool = False,
+    separator: bytes = b"",
+    only_conflicts: bool = False,
+) -> Scan:
+    """Begin a scan over the keys of a kind that the caller may read. For sets and maps it meets elements."""
+    head = bytes([kind])
+    return Scan(
+        Key(head + prefix),
+        [head + one for one in caller.permit.readable(prefix)],
+        start=head + start,
+        end=None if end is None else head + end,
+        reverse=reverse,
+        separator=separator,
+        only_conflicts=only_conflicts,
+    )
+
+
+def scan_names(caller: Caller, kind: Kind, prefix: bytes = b"") -> Scan:
+    """Begin a scan that returns the first element of each set or map."""
+    return scan_keys(caller, kind, prefix, separator=b"\0")
+
+
+def scan_elements(caller: Caller, collection: Key, prefix: bytes = b"") -> Scan:
+    """Begin a scan over one set or map. Raises ``KvGossipError``."""
+    caller.permit.demand_key(Act.READ, collection)
+    return Scan(make_element(collection, prefix) if prefix else elements_of(collection)[0])
+
+
+def resume(scan: Scan, cursor: str | None) -> Scan:
+    """Continue at a cursor, if there is one. Raises ``OperationError`` if it is not one of this scan."""
+    if cursor:
+        position = decode_cursor(cursor, reverse=scan.reverse)
+        if not scan.low <= position <= scan.high:
+            raise OperationError(
+                Reason.BAD_CURSOR,
+                "the cursor belongs to another listing; send it with the same parameters as the request that"
+                " returned it",
+            )
+        scan.seek(position)
+    return scan
+
+
+def steps(caller: Caller, scan: Scan) -> Iterator[list[View]]:
+    """Yield the live keys of each step, which may be none. Raises ``KvGossipError``."""
+    while not scan.is_done:
+        caller.permit.check()
+        views, dots = scan.step(caller.node.replica, caller.wall_ms())
+        caller.note(dots)
+        yield views
+
+
+async def read_page(
+    caller: Caller, scan: Scan, limit: int, describe: Callable[[View], T], *, has_values: bool = False
+) -> tuple[list[T], str | None]:
+    """Return up to ``limit`` items and a cursor. A page may be short or empty: only None ends a listing."""
+    items, values_bytes, last = list[T](), 0, scan.prefix
+    for views in steps(caller, scan):
+        for view in views:
+            if len(items) == limit or values_bytes >= PAGE_VALUES_BYTES_MAX:
+                return items, encode_cursor(scan.position_after(last), reverse=scan.reverse)
+            items.append(describe(view))
+            values_bytes, last = values_bytes + (view.size if has_values else 0), view.key
+        if scan.rows_read >= PAGE_ROWS_MAX or scan.bytes_read >= PAGE_BYTES_MAX:
+            return items, encode_cursor(scan.position, reverse=scan.reverse)
+        await asyncio.sleep(0)
+    return items, None
+
+
+async def count(caller: Caller, scan: Scan) -> int:
+    total = 0
+    while not scan.is_done:
+        caller.check()
+        found, dots = scan.count_step(caller.node.replica, caller.wall_ms())
+        caller.note(dots)
+        total += found
+        await asyncio.sleep(0)
+    return total
+
+
+async def sum_numbers(caller: Caller, scan: Scan) -> tuple[int, int]:
+    """Return the sum of all values that are integers, and how many these are."""
+    total = found = 0
+    for views in steps(caller, scan):
+        caller.check()
+        numbers = [n for view in views if view.value and (n := number_of(view.value)) is not None]
+        total, found = total + sum(numbers), found + len(numbers)
+        await asyncio.sleep(0)
+    return total, found
+
+
+def collection_expiry_ms(caller: Caller, collection: Key) -> int:
+    """When a set or map expires; 0 for never."""
+    caller.permit.demand_key(Act.READ, collection)
+    return expiry_ms(find_end(caller.node.replica, collection), caller.wall_ms())
+
+
+async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
+    """Delete the keys with a prefix, or a whole set or map, and log that. It is safe to repeat.
+
+    Raises ``KvGossipError``, with the reason ``OUTCOME_UNKNOWN`` if a part was deleted.
+    """
+    caller.permit.demand_key(Act.WRITE, scan.prefix)
+    deletion, is_complete = RangeDelete(scan, caller.node.replica.clock), False
+    is_collection = is_element(scan.prefix)
+    try:
+        await _delete(caller, deletion)
+        is_complete = True
+        return deletion
+    except KvGossipError as error:
+        if not (deletion.deleted or deletion.has_dropped):
+            raise
+        if is_collection:
+            raise partly_applied(error) from None
+        done = f"the request failed after deleting {deletion.deleted} of the keys"
+        raise partly_applied(error, f"{done}; repeat it to delete the rest") from None
+    finally:
+        name = name_of(whole_of(scan.prefix) if is_collection else scan.prefix).decode()[:KEY_BYTES_MAX]
+        details = {"kind": kind_of(scan.prefix).name.lower(), "name" if is_collection else "prefix": name}
+        event, account = (
+            "collection-deleted" if is_collection else "prefix-deleted",
+            caller.permit.account_name,
+        )
+        caller.node.note_bulk_change(
+            event, account, count=deletion.deleted, is_complete=is_complete, **details
+        )
+
+
+async def _delete(caller: Caller, deletion: RangeDelete) -> None:
+    replica = caller.node.replica
+    while not deletion.is_done:
+        caller.check()
+        changes = deletion.plan(replica, caller.wall_ms())
+        if changes:
+            outcomes = await write_each(caller, changes)
+            deletion.record(
+                changes, [isinstance(one, Written) for one in outcomes], replica, caller.wall_ms()
+            )
+            for outcome in outcomes:
+                has_changed = (
+                    isinstance(outcome, OperationError) and outcome.reason is Reason.PRECONDITION_FAILED
+                )
+                if isinstance(outcome, Exception) and not has_changed:
+                    raise outcome
+        await asyncio.sleep(0)
+
+
+def encode_cursor(position: Key, *, reverse: bool) -> str:
+    head = bytes([_CURSOR_FORMAT | (_REVERSE if reverse else 0)])
+    return urlsafe_b64encode(head + position).decode().rstrip("=")
+
+
+def decode_cursor(text: str, *, reverse: bool) -> Key:
+    """Return the position in a cursor. Raises ``OperationError``."""
+    try:
+        position = Key(urlsafe_b64decode(text[:_CURSOR_CHARS_MAX] + "=" * (-len(text) % 4))[1:])
+    except ValueError:
+        position = Key(b"")
+    if encode_cursor(position, reverse=reverse) != text:
+        raise OperationError(
+            Reason.BAD_CURSOR,
+            "the cursor was modified, or belongs to a listing in the opposite direction; send it back"
+            " unchanged",
+        )
+    return position

@@ -1,0 +1,12 @@
+"""The simulator runs the product's scans and range deletes."""
+
+import pytest
+
+from kvgossip.sim.tallies import ranges
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.long) for n in range(6, 60))]
+)
+def test_scans_and_range_deletes_agree_with_a_dictionary(seed: int) -> None:
+    assert ranges.run(seed) > 0
