@@ -50,8 +50,9 @@ from kvgossip.service.service import Service
 READ_TOGETHER_MAX = 32
 """More gains little. With the largest values, this many take 64 MiB, as rows and as bodies."""
 
+_KV = int(Kind.KV)
 _READING = ("GET", "HEAD")
-_PATHS: Mapping[int, str] = {Kind.KV: "/v1/kv/", Kind.MV: "/v1/mv/"}
+_PATHS: Mapping[int, str] = {_KV: "/v1/kv/", int(Kind.MV): "/v1/mv/"}
 """What metrics call the path of a key, by its first byte."""
 _Asked = tuple[Request, Key, PlainHead, Caller, Asker]
 """A plain request with its key, headers and caller, and where its answer goes."""
@@ -89,7 +90,7 @@ class ShortPath:
             return False
         if is_guarded or plain.session:
             caller = self._find_caller(plain, request.connection.client)
-        if caller is None or not caller.may_enter():
+        if caller is None or not (caller.may_enter() if plain.session else self._node.is_ready):
             return False
         asked = (request, key, plain, caller, asker)
         if method == "PUT":
@@ -137,7 +138,7 @@ class ShortPath:
         if not isinstance(view, View):
             return None
         try:
-            if key[0] == Kind.KV:
+            if key[0] == _KV:
                 return kv.show(view, plain.condition)
             answer = mv.show(self._node.secret, request, view, plain.condition)
         except (ProblemError, KvGossipError):
@@ -148,7 +149,7 @@ class ShortPath:
         request, key, plain, caller, _ = asked
         condition, context = plain.condition, None
         try:
-            if key[0] == Kind.MV:
+            if key[0] != _KV:
                 context, condition = (
                     mv.read_context(self._node.secret, request, key),
                     demand_of_write(condition),

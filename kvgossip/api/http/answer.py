@@ -86,9 +86,10 @@ class Answer(Response):
         lines = self._headers if type(self._headers) is str else self._lines()
         if "\nCache-Control:" not in lines:
             lines += _REVALIDATED_LINE
-        length = "" if status in _WITHOUT_LENGTH else f"Content-Length: {len(body)}\r\n"
-        head = f"{STARTS[status]}{lines}{length}{connection}Date: {date()}\r\n\r\n".encode()
-        return head if is_head else head + body
+        if status in _WITHOUT_LENGTH:
+            return f"{STARTS[status]}{lines}{connection}Date: {date()}\r\n\r\n".encode()
+        head = f"{STARTS[status]}{lines}Content-Length: {len(body)}\r\n{connection}Date: {date()}\r\n\r\n"
+        return head.encode() if is_head else head.encode() + body
 
     def _lines(self) -> str:
         headers = self._headers
@@ -120,13 +121,13 @@ def json_line(document: Json) -> Answer:
 class _Date:
     """The text of the current second, made once."""
 
-    second = 0
+    second = 0.0
     text = ""
 
 
 def date() -> str:
     """The value of ``Date``."""
-    second = int(time())
-    if second != _Date.second:
-        _Date.second, _Date.text = second, formatdate(second, usegmt=True)
+    if not 0.0 <= time() - _Date.second < 1.0:
+        _Date.second = time() // 1
+        _Date.text = formatdate(_Date.second, usegmt=True)
     return _Date.text

@@ -24,11 +24,11 @@ async def get(caller: Caller, request: Request, key: Key, query: Query) -> Answe
 
 def show(view: View, condition: Condition) -> Answer:
     """Return the response to a GET or HEAD. Raises ``ProblemError`` (412)."""
-    value = view.value
+    _, value, version, stamp, dot, _, _, _ = view
     if value is None:
         return not_found(view)
-    lines = version_lines(view.version, view.stamp, view.dot, value.expires_ms)
-    if condition is not NO_CONDITION and is_known(condition, view.version):
+    lines = version_lines(version, stamp, dot, value.expires_ms)
+    if condition is not NO_CONDITION and is_known(condition, version):
         return Answer(304, lines)
     return Answer(200, f"{lines}Content-Type: {shown_type(value)}\r\n", value.body)
 

@@ -60,7 +60,7 @@ def version_lines(etag: str, stamp: Stamp, dot: Dot | None, expires_ms: int = 0)
     """Return the header lines of a version. A set or map as a whole has no ETag."""
     if dot is None:
         return ""
-    lines = f"Kv-Stamp: {format_stamp(stamp)}\r\nKv-Dot: {dot}\r\n"
-    if etag:
-        lines = f'ETag: "{etag}"\r\n{lines}'
+    lines = f'ETag: "{etag}"\r\nKv-Stamp: {format_stamp(stamp)}\r\nKv-Dot: {dot!s}\r\n'
+    if not etag:
+        lines = lines.partition("\n")[2]
     return f"{lines}Kv-Expires: {expires_ms}\r\n" if expires_ms else lines

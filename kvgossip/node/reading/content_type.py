@@ -8,15 +8,15 @@ that is stored: exports and comparisons need it.
 from kvgossip.model.value import DEFAULT_CONTENT_TYPE, Value
 
 FORM = "application/x-www-form-urlencoded"
-_FORM_CHARS = len(FORM)
 TEXT = "text/plain; charset=utf-8"
 
 
 def shown_type(value: Value) -> str:
     """What ``Content-Type`` says of the value."""
-    content_type = value.content_type or DEFAULT_CONTENT_TYPE
-    is_form = content_type[:_FORM_CHARS] == FORM  # each GET asks
-    return TEXT if is_form and _is_text(value.body) else content_type
+    content_type = value.content_type
+    if not content_type:
+        return DEFAULT_CONTENT_TYPE
+    return TEXT if content_type.startswith(FORM) and _is_text(value.body) else content_type
 
 
 def _is_text(body: bytes) -> bool:
