@@ -1,8 +1,10 @@
 """Batches: many operations in one request. If one is rejected, the others are still applied."""
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvgossip.client.arguments import duration_text
@@ -16,6 +18,7 @@ from kvgossip.client.errors import NotReached, Refused, refused
 from kvgossip.client.values import encode
 
 T = TypeVar("T")
+_ESCAPED = re.compile(rb'[\x00-\x1f"\\]')
 SMALL_BYTES = 32 << 10
 """The sockets on both sides hold so much, so it can be sent before an answer is read."""
 Line = tuple[bytes, Operation]
@@ -110,13 +113,18 @@ def line_of(operation: Operation) -> Line:
     if operation.element is not None:
         fields |= {"kind": operation.kind, ELEMENT_NAMES[operation.kind]: operation.element}
     if operation.type:
-        try:
-            fields |= {"type": operation.type, "value": operation.body.decode()}
-        except UnicodeDecodeError:
-            fields |= {"type": operation.type, "value_base64": b64encode(operation.body).decode()}
+        fields |= {"type": operation.type, **_value_field(operation.body)}
     if (ttl := operation.duration) is not None:
         fields["ttl"] = float(ttl) if ttl.replace(".", "", 1).isdecimal() else ttl
     return json.dumps(fields, ensure_ascii=False).encode() + b"\n", operation
+
+
+def _value_field(body: bytes) -> dict[str, str]:
+    """Base64 is for what is not text, and for a large value that escaping could make too long."""
+    with suppress(UnicodeDecodeError):
+        if len(body) <= SMALL_BYTES or not _ESCAPED.search(body):
+            return {"value": body.decode()}
+    return {"value_base64": b64encode(body).decode()}
 
 
 def batch_call(

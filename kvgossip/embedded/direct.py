@@ -8,7 +8,6 @@ from kvgossip.client.asking.operation import Operation
 from kvgossip.client.calls import too_few_copies
 from kvgossip.client.entry import Entry, Written
 from kvgossip.embedded.results import entry_of, error_of, name_in, siblings_of
-from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, make_element, make_key, make_whole, name_of, whole_of
 from kvgossip.model.tokens.context import decode_context, encode_context
 from kvgossip.node.contract import results
@@ -63,7 +62,7 @@ async def _run_batch(caller: Caller, batch: Operation) -> list[Any]:
                 step: Key | Change | Exception
                 try:
                     step = _key_of(part) if part.action == "get" else _change_of(caller, part)
-                except KvGossipError as error:
+                except Exception as error:
                     step = error
                 await pipeline.add(step, partial(finish, part), len(part.body))
             await pipeline.flush()
@@ -124,7 +123,7 @@ def _change_of(caller: Caller, operation: Operation) -> Change:
     context = decode_context(caller.node.secret, key, operation.token) if operation.token else None
     if operation.action == "delete":
         return Write(key, None, context, condition)
-    return changes.put(key, operation.body, operation.type, expires_ms, context, condition)
+    return changes.put(key, operation.body, str(operation.type), expires_ms, context, condition)
 
 
 def _result(caller: Caller, operation: Operation, outcome: object, copies: int | None = None) -> Any:

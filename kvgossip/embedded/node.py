@@ -4,21 +4,16 @@ An embedded node holds a full replica, uses the memory and CPU time of its proce
 suits a few long-lived processes that share little data. Otherwise, run ``kvgossip serve`` and use a client.
 """
 
-import asyncio
-import logging
 from collections.abc import Iterable
-from contextlib import AsyncExitStack
-from copy import copy
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
-from math import inf
 from os import PathLike, getpid
 from pathlib import Path
-from time import monotonic
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from kvgossip.client.asking.operation import Operation
 from kvgossip.client.asking.request import Call
-from kvgossip.client.asking.session import SESSION_LOST
+from kvgossip.client.asking.session import Session
 from kvgossip.client.async_client import AsyncClient
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
@@ -28,7 +23,7 @@ from kvgossip.embedded import direct
 from kvgossip.embedded.log import EmbeddedLog
 from kvgossip.embedded.places import all_seeds, bind_free_port
 from kvgossip.embedded.results import entry_of, error_of
-from kvgossip.embedded.watching import DirectWatches
+from kvgossip.embedded.watching import DirectWatches, wait_until_ready
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.member import NODE_NAME_CHARS_MAX
@@ -43,7 +38,6 @@ from kvgossip.service.release import why_mixed
 from kvgossip.service.sessions import Sessions
 
 T = TypeVar("T")
-POLL_S = 0.01
 NOT_RUNNING = "the node is not running; use it inside its `async with` block"
 
 
@@ -141,9 +135,10 @@ class Node(AsyncClient):
             await ports.serve(node)
             ends.push_async_callback(ports.close)
             ends.push_async_callback(node.drain)
-            await _wait_until_ready(node)
+            await wait_until_ready(node)
             self._node, self._asker, self._sessions = node, DirectWatches(node), Sessions(node)
-            self._caller = self._caller_for(node, "")
+            self._session = Session()
+            self._caller = self._caller_for(node)
             self._ends = ends.pop_all()
         return self
 
@@ -158,6 +153,7 @@ class Node(AsyncClient):
         """
         node, self._node = self._node, None
         if node is not None:
+            self._session = Session(self.session)
             del self._asker, self._caller
             await self._ends.aclose()
             self.unreplicated_writes = node.unreplicated_count
@@ -172,14 +168,15 @@ class Node(AsyncClient):
 
     def resume(self, session: str | None = "") -> Self:
         """Return a client of this node that continues the given session, as ``AsyncClient.resume`` does."""
-        client = copy(self)
-        client._caller = self._caller_for(self._caller.node, session)
+        node, client = self._caller.node, super().resume(session)
+        client._caller = Caller(node) if session is None else client._caller_for(node)
         return client
 
     @property
     def session(self) -> str:
         """The session token, which covers all that was read and written through this object."""
-        return self._caller.token() if self._caller.has_session else ""
+        is_tracked = "_caller" in vars(self) and self._caller.has_session
+        return self._caller.token() if is_tracked else super().session
 
     async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
         caller = self._caller
@@ -204,7 +201,7 @@ class Node(AsyncClient):
     async def _enter(self, operation: Operation) -> Caller:
         """Wait until the node can serve. Like a client, give up a session whose writes do not arrive."""
         caller, staleness = self._caller, operation.duration if operation.action == "get" else None
-        await _wait_until_ready(caller.node, TIMEOUT_S)
+        await wait_until_ready(caller.node, TIMEOUT_S)
         staleness_s = (
             None if staleness is None else parse_seconds("max-staleness", staleness, STALENESS_S_MAX)
         )
@@ -213,22 +210,18 @@ class Node(AsyncClient):
         except OperationError as error:
             if error.reason is not Reason.BEHIND:
                 raise
-            logging.getLogger("kvgossip.client").warning(SESSION_LOST)
-            caller = self._caller = self._caller_for(caller.node, "")
-        return caller
+            if self._caller is caller:  # otherwise another call has given it up already
+                self._session.give_up()
+                self._caller = self._caller_for(caller.node)
+        return self._caller
 
-    def _caller_for(self, node: runtime.Node, session: str | None) -> Caller:
-        try:
-            return Caller(node, session=None if session is None else self._sessions.read(session))
-        except TokenError:  # it may come from a browser
-            return self._caller_for(node, "")
-
-
-async def _wait_until_ready(node: runtime.Node, limit_s: float = inf) -> None:
-    """A node that has just found others copies their data, and serves nothing meanwhile."""
-    until_s = monotonic() + limit_s
-    while not node.is_ready and monotonic() < until_s:
-        await asyncio.sleep(POLL_S)
+    def _caller_for(self, node: runtime.Node) -> Caller:
+        """Continue ``_session`` without the tokens that are not of this cluster."""
+        valid = []
+        for token in self._session.text.split(", "):
+            with suppress(TokenError):
+                valid.append(self._sessions.read(token).text)
+        return Caller(node, session=self._sessions.read(",".join(valid)))
 
 
 def _process_name() -> str:

@@ -1,7 +1,10 @@
 """Gives the client's watches the events of a node in the same process."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from email.message import Message
+from math import inf
+from time import monotonic
 
 from kvgossip.client.asking.async_asker import AsyncAsker
 from kvgossip.client.asking.request import Reply, Request
@@ -17,7 +20,15 @@ from kvgossip.runtime.node import Node
 from kvgossip.service.caller import Caller
 from kvgossip.service.watching import HEARTBEAT_S, Watcher, keys_target
 
+POLL_S = 0.01
 _THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
+
+
+async def wait_until_ready(node: Node, limit_s: float = inf) -> None:
+    """A node that has just found others copies their data, and serves nothing meanwhile."""
+    until_s = monotonic() + limit_s
+    while not node.is_ready and monotonic() < until_s:
+        await asyncio.sleep(POLL_S)
 
 
 class DirectWatches(AsyncAsker):
@@ -30,6 +41,7 @@ class DirectWatches(AsyncAsker):
     async def ask(self, request: Request) -> Reply:
         assert request.operation is not None
         prefix, token = request.operation.key, request.operation.token or ""
+        await wait_until_ready(self._caller.node, TIMEOUT_S)
         events = self._events(str(prefix).encode(), token)
         await anext(events)  # a watch that cannot begin fails here
         return Reply(200, Message(), b"", events)

@@ -173,6 +173,7 @@ async def _delete(caller: Caller, deletion: RangeDelete) -> None:
     while not deletion.is_done:
         caller.check()
         changes = deletion.plan(replica, caller.wall_ms())
+        caller.note(deletion.seen)
         if changes:
             outcomes = await write_each(caller, changes)
             deletion.record(

@@ -56,7 +56,7 @@ def test_nothing_of_it_is_left_also_if_its_start_was_broken_off(monkeypatch):
     async def main():
         async with Node(node="a", peer_listen="127.0.0.1:0", listen="127.0.0.1:0"):
             pass
-        monkeypatch.setattr(embedded, "_wait_until_ready", lambda _: asyncio.Event().wait())
+        monkeypatch.setattr(embedded, "wait_until_ready", lambda _: asyncio.Event().wait())
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.5), Node(node="b", peer_listen="127.0.0.1:0", listen="127.0.0.1:0"):
                 pass

@@ -14,6 +14,9 @@ from kvgossip.cli.demo.local_cluster import free_addresses
 from kvgossip.client.asking.operation import Operation
 from kvgossip.client.asking.request import Call, Request
 from kvgossip.embedded.results import STATUS
+from kvgossip.model.clock import NodeClock
+from kvgossip.model.frontier import FIRST
+from kvgossip.model.tokens.session import Session, decode_session, encode_session
 from kvgossip.node.contract.effects import Now
 from kvgossip.node.contract.results import Refusal
 from kvgossip.service.errors import Reason
@@ -280,3 +283,46 @@ def test_every_reason_has_the_same_status_in_all_front_ends():
     for reason in Reason:
         problem = Problem[reason.name]
         assert (problem.type, problem.status) == (f"/problems/{reason.value}", STATUS[reason])
+
+
+def test_a_range_delete_that_finds_only_tombstones_adds_them_to_the_session():
+    async def main():
+        async with running() as (node, _):
+            await node.set("p/1", 1)
+            await node.delete_prefix("p/")
+            again = node.resume()
+            assert await again.delete_prefix("p/") == 0
+            (tombstone,) = node._node.replica.get(b"\1p/1").dots()
+            assert decode_session(node._node.secret, again.session).shown.covers(tombstone)
+
+    asyncio.run(main())
+
+
+def test_values_that_json_would_escape_fit_into_a_batch():
+    async def main():
+        async with running() as (_, url), AsyncClient(url) as client:
+            await client.maps["m"].update({"f": bytes(900_000)})
+            await client.batch().set("k", "\x1b" * 400_000).run()
+            assert (await client.maps["m"].get("f"), await client.get("k")) == (
+                bytes(900_000),
+                "\x1b" * 400_000,
+            )
+
+    asyncio.run(main())
+
+
+def test_an_embedded_node_gives_up_a_lost_session_once_and_keeps_its_later_writes(caplog):
+    async def main():
+        async with running() as (node, _):
+            secret = node._node.secret
+            lost = encode_session(secret, Session(NodeClock({7: ((1, 1),)})), FIRST)
+            resumed = node.resume(f"{lost}, not a token!")
+            await asyncio.gather(resumed.set("w", 1), resumed.get("q", max_staleness=60))
+            shown = decode_session(secret, resumed.session).shown
+            assert shown.covers(node._node.replica.get(b"\1w").dot)
+            assert node.resume(lost)._caller.may_enter()
+            await node.get("w")
+        assert decode_session(secret, node.session).shown == shown
+        assert caplog.text.count("starts a new session") == 1
+
+    asyncio.run(main())

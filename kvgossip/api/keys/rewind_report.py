@@ -6,25 +6,25 @@ log line is authenticated; the prefix and the counts are the client's own statem
 
 import re
 
+from kvgossip.api.access import permit_of
 from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
 from kvgossip.config import KEY_BYTES_MAX
-from kvgossip.model.ids import Key
 from kvgossip.model.rights import Act
-from kvgossip.service.caller import Caller
+from kvgossip.runtime.node import Node
 
 PARAMETERS = ("prefix", "put", "deleted", "incomplete")
 _COUNT = re.compile(r"[0-9]{1,18}")
 
 
-async def post(caller: Caller, request: Request, _: Key, query: Query) -> Answer:
+async def post(node: Node, request: Request, query: Query) -> Answer:
     """Log ``keys-rewound``. Raises ``ProblemError``: 400, or 403 if the account can write no key at all."""
-    permit = caller.permit
+    permit = permit_of(request)
     permit.demand_range((Act.WRITE,), b"")
     put, deleted = _read_count(query, "put"), _read_count(query, "deleted")
-    caller.node.note_bulk_change(
+    node.note_bulk_change(
         "keys-rewound",
         permit.account_name,
         prefix=query.get("prefix", "")[:KEY_BYTES_MAX],

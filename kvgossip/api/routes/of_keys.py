@@ -15,7 +15,7 @@ from kvgossip.api.keys import (
     watch,
 )
 from kvgossip.api.keys.json_lines import LINES_MEDIA
-from kvgossip.api.routes.adapters import OF_READS, Data, Scope
+from kvgossip.api.routes.adapters import OF_READS, Data, Scope, with_query
 from kvgossip.api.routes.problems import OF_BODY, OF_CHANGE, OF_LIST, OF_MV_WRITE, OF_PUT, OF_READ, OF_WRITE
 from kvgossip.api.routes.route import ANY_ACCOUNT, READ, WRITE, Good, Route, reading
 from kvgossip.api.session import HEADER
@@ -235,7 +235,7 @@ OF_KEYS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/rewinds",
-        Data(rewind_report.post),
+        with_query(rewind_report.post),
         ANY_ACCOUNT,
         "Record a rewind in the node's log; requires write permission on at least one prefix",
         (Good(204, "The rewind was logged"),),

@@ -29,10 +29,6 @@ TOKENS_MAX = 16
 LOST_TOKENS_MAX = 4_096
 WARNING_PAUSE_S = 60.0
 """One lost node ends many sessions, of threads and of browsers. They share one warning."""
-SESSION_LOST = (
-    "no reachable node has all the writes that this client has seen, so it starts a new session; reads may"
-    " miss those writes until the node that has them is back"
-)
 _TOKEN = re.compile(r"[\w-]+", re.ASCII)
 _log = logging.getLogger("kvgossip.client")
 _PROBE = "/v1/kv?keys&limit=1&max-wait=0"
@@ -105,6 +101,10 @@ class Session:
                     self._replace(sent, token)
                 return reply
 
+    def give_up(self) -> None:
+        """Start a new session, because no node has the writes of this one."""
+        self._give_up(self._tokens)
+
     def _replace(self, sent: _Tokens, token: str) -> None:
         """``token`` includes all of ``sent``. Other requests may have added more meanwhile."""
         if token:
@@ -123,7 +123,11 @@ class Session:
         losses.tokens.update(tokens.copy().values())
         if now_s - losses.warned_s >= WARNING_PAUSE_S:
             losses.warned_s = now_s
-            _log.warning("%s (strict_session=True raises an error instead)", SESSION_LOST)
+            _log.warning(
+                "no reachable node has all the writes that this client has seen, so it starts a new session;"
+                " reads may miss those writes until the node that has them is back"
+                " (strict_session=True raises an error instead)"
+            )
 
 
 def _distinct(tokens: _Tokens) -> list[str]:

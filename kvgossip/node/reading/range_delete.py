@@ -37,6 +37,8 @@ class RangeDelete:
         """Keys or elements that were written after the deletion began."""
         self.has_dropped = False
         """True once a set or map has expired as a whole."""
+        self.seen: list[Dot] = []
+        """The writes that the last ``plan`` has read. Earlier deletes among them are part of the result."""
         self._scan = scan
         self._clock = clock
         self._is_collection = self._must_drop = is_element(scan.prefix)
@@ -50,13 +52,14 @@ class RangeDelete:
 
     def plan(self, rows: RowSource, wall_ms: int) -> Sequence[Change]:
         """Read one step, and return the changes for the next commit, if any. Raises ``CorruptRowError``."""
-        scan = self._scan
+        scan, self.seen = self._scan, []
         if self._must_drop:
             self._must_drop, self._end_before = False, find_end(rows, scan.prefix)
             return [Drop(whole_of(scan.prefix))]
         if self._is_collection:
             return self._plan_elements(rows, wall_ms)
-        for view in scan.step(rows, wall_ms).views:
+        views, self.seen = scan.step(rows, wall_ms)
+        for view in views:
             self._plan_key(view)
         is_large = scan.bytes_read - self._planned_at_bytes >= BYTES_TOGETHER
         if not (scan.is_done or is_large or len(self._planned) >= KEYS_TOGETHER):
@@ -91,8 +94,10 @@ class RangeDelete:
 
     def _plan_elements(self, rows: RowSource, wall_ms: int) -> list[Change]:
         end, planned = find_end(rows, self._scan.prefix), list[Change]()
+        self.seen += () if end is None else (end.dot,)
         for key, data in self._scan.raw_step(rows, ELEMENTS_TOGETHER):
             is_live, dots = peek_element(key, data, end, wall_ms)
+            self.seen += dots
             if not is_live:
                 self.deleted += self.has_dropped and peek_element(key, data, self._end_before, wall_ms)[0]
             elif self._has_old(dots):
