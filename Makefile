@@ -5,7 +5,8 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-PYTEST := $(BIN)/python -m pytest $(PYTEST_FLAGS)
+# Without cached bytecode, every worker compiles the tests again, and every process that a test starts compiles the package.
+PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest $(PYTEST_FLAGS)
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-core test-long test-faults test-faults-long test-clients test-docker test-kubernetes test-image test-package gate format lint types generate generated seeds mutants fuzz-http fuzz-frames fuzz-paths clean
@@ -38,8 +39,8 @@ test: setup ## the tests to run after each change, about four minutes on two cor
 test-core: setup ## the tests of model, wire, protocol and node, about a minute on two cores
 	$(PYTEST) -n 2 --dist worksteal tests/model tests/wire tests/protocol tests/node
 
-test-long: setup ## whole clusters, older releases, many seeds, about ten minutes
-	$(PYTEST) -n 3 --dist worksteal -m long
+test-long: setup ## whole clusters, older releases, many seeds and other slow tests, about a quarter of an hour
+	ALL_EXAMPLES=1 $(PYTEST) -n 3 --dist worksteal -m 'long or hypothesis'
 
 test-faults: setup ## faults on real processes (root; strace, iptables, iproute2, faketime), about a quarter of an hour
 	$(PYTEST) -n 3 --dist loadgroup -m faults -rs tests/faults

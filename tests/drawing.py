@@ -10,8 +10,12 @@ Test = TypeVar("Test", bound=Callable[..., Any])
 
 
 def examples(count: int) -> int:
-    """On how many examples a test tries its claim: on ``count`` with ``CI=true``, else on a third of them."""
-    return count if os.environ.get("CI") == "true" else count // 3
+    """On how many examples a test tries its claim: on ``count`` in ``make test-long``, else on a sixth.
+
+    That suite sets ``ALL_EXAMPLES=1``, and also runs the tests with the marker ``hypothesis``. Every
+    ``@given`` test has that marker, and any other test that calls this function needs it.
+    """
+    return count if os.environ.get("ALL_EXAMPLES") == "1" else count // 6
 
 
 def drawn(rng_seed: int, examples: int) -> Callable[[Test], Test]:

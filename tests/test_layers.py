@@ -7,7 +7,7 @@ import ast
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -97,25 +97,31 @@ def layer_of(path: Path) -> str:
     return path.relative_to(PACKAGE).parts[0].removesuffix(".py")
 
 
-def imports_of(path: Path) -> Iterator[tuple[str, list[str]]]:
+@cache
+def imports_of(path: Path) -> list[tuple[str, list[str]]]:
     """(module, names) of every import in a file, wherever it stands."""
+    found: list[tuple[str, list[str]]] = []
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.Import):
-            for alias in node.names:
-                yield alias.name, []
+            found += [(alias.name, []) for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, f"{path}: imports are absolute"
             assert node.module is not None
-            yield node.module, [alias.name for alias in node.names]
+            found.append((node.module, [alias.name for alias in node.names]))
+    return found
 
 
 FILES = sorted(p for p in PACKAGE.rglob("*.py") if p.parent != PACKAGE or p.stem in ("errors", "config"))
 
 
-@pytest.mark.parametrize("path", FILES, ids=lambda p: str(p.relative_to(PACKAGE)))
-def test_imports_point_downward(path: Path) -> None:
-    layer = layer_of(path)
-    for module, names in imports_of(path):
+def imports_in(layer: str) -> list[tuple[Path, str, list[str]]]:
+    """(file, module, names) of every import in a layer."""
+    return [(path, *found) for path in FILES if layer_of(path) == layer for found in imports_of(path)]
+
+
+@pytest.mark.parametrize("layer", sorted({layer_of(path) for path in FILES}))
+def test_imports_point_downward(layer: str) -> None:
+    for path, module, names in imports_in(layer):
         parts = module.split(".")
         if parts[0] != "kvgossip":
             continue
@@ -123,10 +129,10 @@ def test_imports_point_downward(path: Path) -> None:
             assert target == layer or target in LAYERS[layer], f"{path}: {layer} imports {target}"
 
 
-@pytest.mark.parametrize("path", [p for p in FILES if layer_of(p) in CORE], ids=lambda p: p.stem)
-def test_the_core_does_no_io(path: Path) -> None:
-    may_touch_disk = path.parent.name == "rocks"
-    for module, names in imports_of(path):
+@pytest.mark.parametrize("layer", CORE)
+def test_the_core_does_no_io(layer: str) -> None:
+    for path, module, names in imports_in(layer):
+        may_touch_disk = path.parent.name == "rocks"
         top = module.split(".")[0]
         if may_touch_disk and top in {"os", "pathlib", "shutil", "threading", "time"}:
             continue

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.adapters.router import DEADLINE_S, Router
+from tests.suites import long
 
 START_S_MAX = 0.150
 BARE_S = 0.011
@@ -43,7 +44,7 @@ def shows(router: Router, node_id: str, expected: set[int]) -> bool:
     return set(found) == expected and len(found) == len(expected)
 
 
-@pytest.mark.parametrize("targets", ["informed", "mail"])
+@pytest.mark.parametrize("targets", ["informed", long("mail")])
 def test_broadcasts_on_both_sides_of_a_partition_are_on_every_node_after_the_heal(targets: str) -> None:
     with Router(5, "broadcast", (*FAST, f"rumor_targets={targets}")) as router:
         nodes = router.node_ids
@@ -115,6 +116,7 @@ def test_a_node_that_is_started_imports_neither_asyncio_nor_aiohttp() -> None:
     assert modules == "[]"
 
 
+@pytest.mark.long
 def test_a_node_answers_init_within_150_ms(tmp_path: Path) -> None:
     """Processor time counts, of the fastest of several starts, with cached bytecode.
 

@@ -26,9 +26,10 @@ ALL_BUT = {
 }
 """All rights but one, and those that include it."""
 Operations = dict[str, dict[str, dict[str, list[dict[str, list[str]]]]]]
+PATHS = document(TABLE)["paths"]
 OPERATIONS = [
     (method.upper(), path, operation["security"])
-    for path, methods in cast(Operations, document(TABLE)["paths"]).items()
+    for path, methods in cast(Operations, PATHS).items()
     for method, operation in methods.items()
 ]
 
@@ -89,9 +90,7 @@ def hold(served: Served) -> list[object]:
 def check_documented(method: str, path: str, answer: Answer, status: int) -> None:
     """Check the status, and that the document has it with its headers."""
     assert answer.status == status
-    paths = cast(
-        dict[str, dict[str, dict[str, dict[str, dict[str, dict[str, str]]]]]], document(TABLE)["paths"]
-    )
+    paths = cast(dict[str, dict[str, dict[str, dict[str, dict[str, dict[str, str]]]]]], PATHS)
     documented = paths[path][method.lower()]["responses"][str(status)]["headers"]
     assert {*answer.headers} <= {name.lower() for name in documented} | OF_THE_CONNECTION
 

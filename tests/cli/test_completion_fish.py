@@ -40,6 +40,7 @@ def complete(script: str, home: Path, *lines: str, folder: Path | None = None) -
     return [dict((f"{offer}\t".split("\t")[:2]) for offer in answer.splitlines()) for answer in answers]
 
 
+@pytest.mark.long
 def test_every_command_and_every_flag_is_offered(script: str, home: Path) -> None:
     commands = dict(commands_of(build_parser()))
     asked = [f"kvgossip {' '.join(path)} --" for path in commands]

@@ -158,6 +158,7 @@ def test_own_writes_are_read_at_every_node(connect, own_node):
             session = client.session
 
 
+@pytest.mark.long
 def test_a_browser_whose_last_write_was_lost_sees_what_is_left(served):
     kv = kvgossip.Client(f"http://127.0.0.1:{served.port}")
     kv.set("visitor", 1)

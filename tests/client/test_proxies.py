@@ -8,6 +8,7 @@ import pytest
 from kvgossip import Client, NotReached
 from kvgossip.client.asking import fail_over
 from kvgossip.client.errors import NoNode
+from kvgossip.client.following import reconnecting
 from tests.api.served import memory_node, serving
 from tests.cli.test_several_nodes import hang_up, problem, said, server, url_of
 from tests.faults.calls import until
@@ -105,7 +106,8 @@ def put(value):
 
 
 @pytest.mark.parametrize("name", [*EVERY_WAY, "garbage"])
-def test_follow_and_watch_resume_from_their_token_whatever_came_between(connect, name):
+def test_follow_and_watch_resume_from_their_token_whatever_came_between(connect, name, monkeypatch):
+    monkeypatch.setattr(reconnecting, "PAUSE_S_MAX", 0.01)
     misbehave = EVERY_WAY.get(name) or stream_of([])
     present = {"event": "present", "token": "one"}
 
@@ -128,6 +130,7 @@ def test_a_watch_leaves_a_proxy_that_ends_every_stream(connect, served):
         assert keys.get("a") is not None
 
 
+@pytest.mark.long
 def test_follow_outlasts_an_account_that_is_missing_for_a_while(tmp_path, caplog):
     ada, bob = [token("sesame"), "write"], [token("other"), "write"]
     accounts = write_accounts(tmp_path / "accounts", ada=ada, bob=bob)

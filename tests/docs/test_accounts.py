@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from kvgossip.security import accounts_file, brake, guard, guesses
 from kvgossip.security.accounts_file import parse_accounts
 from tests.docs.markdown import blocks, read, rows, section
@@ -11,6 +13,7 @@ PAGE = read("docs/SECURITY.md")
 ABOUT_FILE = section(PAGE, "The accounts file")
 
 
+@pytest.mark.long
 @has_curl
 def test_the_example_does_what_it_says(tmp_path: Path) -> None:
     run_section(PAGE, "Accounts", tmp_path, is_served=False, moves_defaults=True)

@@ -2,6 +2,7 @@
 
 import ast
 import re
+from functools import lru_cache
 from pathlib import Path
 
 import pytest
@@ -42,10 +43,15 @@ def test_every_mutant_that_is_named_exists() -> None:
     assert named <= {mutant.name for mutant in MUTANTS}
 
 
+@lru_cache(maxsize=1)  # the cases are sorted by file
+def parsed(file: str) -> ast.Module:
+    return ast.parse(read(file))
+
+
 @pytest.mark.parametrize(("file", "name"), NAMED_TESTS)
 def test_every_named_test_exists_and_runs(file: str, name: str) -> None:
     assert Path(file).name.startswith("test_"), f"pytest does not collect {file}"
-    module = ast.parse(read(file))
+    module = parsed(file)
     found = [
         node
         for node in ast.walk(module)

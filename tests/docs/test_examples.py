@@ -1,15 +1,19 @@
 """The pages of docs/examples as they stand. ``tests/clients/test_examples.py`` has those with nginx."""
 
+import pytest
+
 from tests.api.served import memory_node, serving
 from tests.docs.markdown import blocks, read
 from tests.docs.nodes import has_curl, run_page
 
 
+@pytest.mark.long
 @has_curl
 def test_flags_are_switched_and_followed_in_a_shell(tmp_path):
     run_page(read("docs/examples/flags.md"), tmp_path)
 
 
+@pytest.mark.long
 @has_curl
 def test_a_service_that_dies_is_found_no_more(tmp_path):
     run_page(read("docs/examples/discovery.md"), tmp_path)

@@ -158,6 +158,7 @@ def test_livez_fails_when_timers_have_not_run_for_long(monkeypatch: pytest.Monke
         assert served.get("/livez").status == 503
 
 
+@pytest.mark.long
 def test_a_changed_file_that_cannot_be_used_is_told_until_it_can(tmp_path: Path) -> None:
     accounts = write_accounts(tmp_path / "accounts", ada=[token("sesame"), "write app/"])
     good, log = accounts.read_text(), StringIO()

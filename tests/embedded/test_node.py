@@ -36,6 +36,7 @@ def test_it_has_the_calls_of_the_client():
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_the_processes_of_a_service_find_each_other_by_the_usual_port():
     """Whoever comes first has it, and the others find that one. It may go, and another one take its place."""
 

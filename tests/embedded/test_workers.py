@@ -19,6 +19,7 @@ from kvgossip.node.contract.effects import Event
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from tests.runtime.peers import until
+from tests.suites import long
 
 
 @pytest.fixture(autouse=True)
@@ -96,7 +97,7 @@ def test_each_event_reaches_logging_at_its_level(records: pytest.LogCaptureFixtu
 
 @pytest.mark.parametrize(
     ("seed", "level"),
-    [("127.0.0.1:{}", logging.WARNING), ("127.0.0.1", logging.INFO), ("localhost", logging.INFO)],
+    [("127.0.0.1:{}", logging.WARNING), ("127.0.0.1", logging.INFO), long("localhost", logging.INFO)],
 )
 def test_an_unreachable_seed_is_a_warning_and_an_unused_port_of_the_range_is_not(
     records: pytest.LogCaptureFixture, ports: list[int], seed: str, level: int

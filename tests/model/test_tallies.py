@@ -77,6 +77,7 @@ class World:
         return str((base or 0) + sum(adds))
 
 
+@pytest.mark.hypothesis
 @pytest.mark.parametrize("is_field", [False, True], ids=["key", "field"])
 def test_an_add_is_gone_exactly_if_a_put_or_delete_had_seen_it(is_field: bool) -> None:
     for number in range(examples(3_000)):

@@ -105,6 +105,7 @@ def test_what_no_wait_can_reach_is_answered_at_once() -> None:
         assert not answer(hands[0], ask(hands[0], written.dot, goal)).is_reached
 
 
+@pytest.mark.long
 def test_in_a_large_cluster_a_few_are_asked_first_and_the_others_if_need_be() -> None:
     hands = cluster(FIRST_ASKED + 8)
     one = hands[0]

@@ -104,6 +104,7 @@ def test_concurrent_writes_on_both_sides_become_siblings_everywhere() -> None:
     assert sorted(one.bodies(mv("a"))) == sorted(two.bodies(mv("a"))) == [b"left", b"right"]
 
 
+@pytest.mark.long
 def test_a_first_copy_ends_with_equal_rows_and_clocks_although_its_clock_was_full_meanwhile() -> None:
     source, joiner = Hand("n1"), Hand("n2", seeds=["n1"], start=2)
     source.commit()

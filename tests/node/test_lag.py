@@ -24,6 +24,7 @@ from kvgossip.store.base import HASH_MAX
 from kvgossip.wire import codec
 from kvgossip.wire.messages import RumorPush
 from tests.node.hand import WALL_MS, Hand, kv, roots, with_tuning
+from tests.suites import long
 
 STEP_MS = 20
 SMALL_BATCHES = {"batch_rows_max": 64}
@@ -163,7 +164,7 @@ def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None
 @pytest.mark.parametrize("behind", [0, 1], ids=["fetching", "being-sent"])
 @pytest.mark.parametrize(
     ("changed", "error"),
-    [(range(0, 6_000, 3), 0.2), (range(5_000, 7_000), 0.4)],
+    [long(range(0, 6_000, 3), 0.2), (range(5_000, 7_000), 0.4)],
     ids=["overwritten", "half-new"],
 )
 def test_anti_entropy_after_a_partition(behind: int, changed: range, error: float) -> None:
@@ -179,7 +180,7 @@ def test_anti_entropy_after_a_partition(behind: int, changed: range, error: floa
 
 @pytest.mark.parametrize(
     "changed",
-    [range(3_000), [*range(3_000)] * 2, Random(1).choices(range(3_000), k=7_000)],
+    [range(3_000), long([*range(3_000)] * 2), long(Random(1).choices(range(3_000), k=7_000))],
     ids=["once", "in-turn", "at-random"],
 )
 def test_a_replay_of_the_replication_log(changed: Iterable[int]) -> None:
@@ -275,7 +276,7 @@ def keep_writing(pair: Pair, ms: int, after_step: Callable[[], None] = lambda: N
         after_step()
 
 
-@pytest.mark.parametrize("skew_ms", [0, 4_500])
+@pytest.mark.parametrize("skew_ms", [long(0), 4_500])
 def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
     pair = converged(100, with_tuning(exchange_interval_ms=1_000), wall_ms=WALL_MS + skew_ms)
 

@@ -146,6 +146,7 @@ def test_a_value_of_exactly_the_limit_travels_by_rumor_and_by_exchange() -> None
     assert late.bodies(kv("big")) == [b"x" * VALUE_BYTES_MAX], "by exchange, at its join"
 
 
+@pytest.mark.long
 def test_an_mv_key_that_five_cut_off_nodes_filled_to_its_limit_replicates() -> None:
     hands = [Hand(f"n{i}", seeds=["n0"]) for i in range(5)]
     for number, hand in enumerate(hands):

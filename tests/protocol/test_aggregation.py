@@ -17,6 +17,7 @@ from kvgossip.protocol.push_sum import ANSWER_TIMEOUT_MS, TRIES_MAX
 from kvgossip.wire.codec import EPOCH_MAX
 from kvgossip.wire.messages import AggregateAnswer, AggregatePush
 from tests.protocol.aggregating import Cluster, Node, loads, off_by, run_epoch
+from tests.suites import long
 
 INTERVAL_MS = Tuning().aggregate_interval_ms
 STRANGER = Address("stranger:1")
@@ -93,7 +94,7 @@ def test_under_loss_the_error_that_is_told_covers_the_real_one(count: int, seed:
         assert aggregate.error <= 0.05
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", [1, long(2), long(3)])
 def test_after_nodes_have_come_and_gone_in_an_epoch_the_next_one_is_right(seed: int) -> None:
     cluster = Cluster(loads(60, seed), seed=seed, loss=0.01)
     rng = Random(seed)

@@ -18,6 +18,7 @@ def can_cut() -> bool:
     return subprocess.run([*NAMESPACE, "sh", "-c", try_it], capture_output=True).returncode == 0
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not can_cut(), reason="no network namespace with a packet filter is to be had here")
 def test_links_survive_a_network_that_drops_and_one_that_is_slow() -> None:
     script = f"ip link set lo mtu 1500 && ip link set lo up && {sys.executable} -m tests.runtime.cut_network"

@@ -7,14 +7,12 @@ from tests.runtime.peers import until
 
 
 def test_a_collection_walks_only_what_came_after_the_start() -> None:
-    assert len(gc.get_objects()) > 10_000
+    started: list[list[int]] = [[] for _ in range(10_000)]
+    assert len(gc.get_objects()) > len(started)
     thresholds = gc.get_threshold()
-    try:
-        freeze_what_started()
-        assert len(gc.get_objects()) < 1_000
-        assert gc.get_threshold() == thresholds, "cycles with large bodies would pile up"
-    finally:
-        gc.unfreeze()
+    freeze_what_started()  # not undone, since that would also undo what conftest.py has frozen
+    assert len(gc.get_objects()) < 1_000
+    assert gc.get_threshold() == thresholds, "cycles with large bodies would pile up"
 
 
 def test_a_large_commit_pauses_collections_and_further_ones_do_not_extend_that() -> None:

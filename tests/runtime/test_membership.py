@@ -87,6 +87,7 @@ def test_the_nodes_behind_several_seeds_are_found_whichever_of_them_is_up() -> N
     run(main())
 
 
+@pytest.mark.long
 def test_two_islands_find_each_other_through_a_seed_that_comes_up_late() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

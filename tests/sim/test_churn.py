@@ -6,7 +6,8 @@ from kvgossip.runtime.measuring.log import Level, level_of
 from kvgossip.sim.churn import KEPT_KEYS, NODE_COUNT, Churn, key_of
 
 
-@pytest.mark.parametrize("replacements", [60, pytest.param(1_000, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("replacements", [60, 1_000])
 def test_members_are_forgotten_tombstones_go_and_tokens_stay_short(replacements: int) -> None:
     report = Churn(seed=1).run(replacements)
     assert len(report.crashed) > replacements // 10

@@ -63,6 +63,7 @@ def test_a_run_with_zones_reports_the_crossings_of_its_steady_writes() -> None:
     assert result.crossings >= 1
 
 
+@pytest.mark.long
 def test_an_entry_crosses_about_once_and_the_page_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

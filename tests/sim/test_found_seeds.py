@@ -36,11 +36,13 @@ def test_a_delete_that_has_seen_an_add_has_seen_the_earlier_adds_of_that_writer(
     assert run_seed(1767).violation is None
 
 
+@pytest.mark.long
 def test_new_nodes_that_lose_their_cluster_before_they_have_copied_it_do_not_accept_its_sessions() -> None:
     """They agreed on a frontier among themselves, whose later number passed for that of the cluster."""
     assert run_case(Case(1024, windows=(21,), clients=(4,))).violation is None
 
 
+@pytest.mark.long
 def test_a_session_ends_at_a_cluster_that_was_founded_on_wiped_disks() -> None:
     """A session is valid in one cluster only: the frontiers of two clusters cannot be compared."""
     assert run_case(Case(634, windows=(10, 21, 23, 24))).violation is None
@@ -58,6 +60,7 @@ def test_watchers_are_judged_only_after_they_have_read_the_last_write() -> None:
     assert run_seed(266).violation is None
 
 
+@pytest.mark.long
 def test_a_node_that_brings_its_own_writes_is_asked_before_another_completes_its_copy() -> None:
     """All nodes were bootstrapping, and one took itself for complete after comparing with just one other."""
     assert run_case(Case(588, windows=())).violation is None

@@ -24,6 +24,7 @@ def test_the_recount_of_a_simulated_node_finds_a_tree_that_drifts(monkeypatch: p
     assert "tree-mended" in str(report.violation)
 
 
+@pytest.mark.long
 def test_a_seed_recounts_and_finds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     recounts: list[Recount] = []
     begin = Recount.__init__

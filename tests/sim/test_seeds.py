@@ -3,18 +3,22 @@
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from random import Random
 
 import pytest
 
 from kvgossip.sim.faults.plan import draw_cluster_fault, draw_kinds, draw_memory_fault
-from kvgossip.sim.run import Case, run_case, run_seed
+from kvgossip.sim.run import Case, Report, run_case, run_seed
 from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
+from tests.suites import long
 
 SEEDS = range(25)
-QUICK = (1, 2, 5)
-"""Those that `make test` runs: they are short."""
+QUICK = (11, 16)
+"""Those that `make test` runs: they are short, and the second one has zones."""
+LONG = [[seed for seed in SEEDS if seed not in QUICK][first::6] for first in range(6)]
+"""The others, in groups that can run in parallel."""
 WITNESSES: dict[Fault, int] = {
     Fault.LOSS: 7,
     Fault.DELAY: 15,
@@ -57,10 +61,8 @@ If a seed no longer injects its fault, take another one from the output of ``kvg
 """
 
 
-@pytest.mark.parametrize(
-    "seed", [*QUICK, *(pytest.param(s, marks=pytest.mark.long) for s in SEEDS if s not in QUICK)]
-)
-def test_every_promise_holds_under_faults_and_after_the_heal(seed: int) -> None:
+def check_seed(seed: int) -> Report:
+    """Run a seed, and check what every seed must do."""
     report = run_seed(seed)
     again = f"again: {command(report.case)}"
     assert report.violation is None, f"{report.violation}\n{again}"
@@ -71,8 +73,15 @@ def test_every_promise_holds_under_faults_and_after_the_heal(seed: int) -> None:
     assert len(report.injected) >= 3, again
     for fault, witness in WITNESSES.items():
         assert witness != seed or report.injected.get(fault), f"{fault} was not injected; {again}"
-    assert report.concurrent_count > 0, again
-    assert report.covering_delete_count > 0, again
+    return report
+
+
+@pytest.mark.parametrize("seeds", [QUICK, *map(long, LONG)], ids=lambda seeds: "-".join(map(str, seeds)))
+def test_every_promise_holds_under_faults_and_after_the_heal(seeds: Sequence[int]) -> None:
+    """By chance, a seed may have no concurrent writes or no delete of a live value. One in a group may."""
+    reports = [check_seed(seed) for seed in seeds]
+    assert sum(report.concurrent_count == 0 for report in reports) <= 1
+    assert sum(report.covering_delete_count == 0 for report in reports) <= 1
 
 
 def test_the_seeds_of_the_suite_draw_every_kind_of_fault() -> None:

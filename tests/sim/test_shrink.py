@@ -2,14 +2,21 @@
 
 from dataclasses import replace
 
+import pytest
+
 from kvgossip.sim.run import Case, Report, run_case
 from kvgossip.sim.shrink import command, shrink
 from kvgossip.sim.world.checker import Violation
 
 
-def test_what_does_not_matter_is_left_out() -> None:
+@pytest.fixture(scope="module")
+def whole() -> Report:
+    """A real run, of which the tests make up the outcome."""
+    return run_case(Case(3, windows=(0, 1, 2, 3, 4), clients=(0, 1, 2), writes_each=20))
+
+
+def test_what_does_not_matter_is_left_out(whole: Report) -> None:
     """A case fails if it has fault 2 and client 1, and clients write at least five times each."""
-    whole = run_case(Case(3, windows=(0, 1, 2, 3, 4), clients=(0, 1, 2), writes_each=20))
     runs = 0
 
     def run(case: Case) -> Report:
@@ -34,7 +41,7 @@ def test_what_does_not_matter_is_left_out() -> None:
     )
 
 
-def test_another_promise_is_another_failure() -> None:
-    whole = replace(run_case(Case(3, windows=(), clients=(0,), writes_each=5)), violation=Violation("A", ""))
+def test_another_promise_is_another_failure(whole: Report) -> None:
+    whole = replace(whole, violation=Violation("A", ""))
     small = shrink(whole, lambda case: replace(whole, case=case, violation=Violation("B", "")))
     assert small is whole

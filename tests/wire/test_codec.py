@@ -472,6 +472,7 @@ def test_a_small_frame_of_claims_costs_little() -> None:
     assert cost_of(decode) < 200_000
 
 
+@pytest.mark.long
 def test_the_dearest_frame_that_is_a_message_is_within_the_bound() -> None:
     dots = b"\x92\x01\x01" * MANY
     raw = VERSION + PUSH + b"\x90" + array(21) + (OFFER + array(MANY) + dots) * 21

@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from kvgossip.config import Tuning
 from tests.api.served import memory_node, serving
 from tests.faults.calls import until
 
@@ -105,10 +106,13 @@ def test_a_node_compares_its_data_before_it_shows_what_may_be_old(trio):
 
 
 def test_a_node_that_is_cut_off_refuses_what_may_be_old():
-    with serving(memory_node("a", allow_faults=True)) as one:
+    tuning = Tuning(exchange_interval_ms=200)
+    with serving(memory_node("a", allow_faults=True, tuning=tuning)) as one:
         peer = one.node.replica.members(one.node.now())[0].member.peer
-        with serving(memory_node("b", seeds=(peer,))) as other:
-            until(lambda: other.node.replica.staleness_ms(other.node.now()) is not None, "they have compared")
+        with serving(memory_node("b", seeds=(peer,), tuning=tuning)) as other:
+            until(lambda: other.node.has_joined and other.node.is_ready, "it has joined")
+            for node in (one.node, other.node):
+                until(lambda n=node: n.replica.staleness_ms(n.now()) is not None, "they have compared")
             one.put("/v1/kv/a", b"1")
             assert one.call("POST", "/v1/faults", b'{"drop_to": ["b"], "drop_from": ["b"]}').status == 200
             until(lambda: one.node.replica.staleness_ms(one.node.now()) > 200, "it has grown older")
@@ -117,3 +121,4 @@ def test_a_node_that_is_cut_off_refuses_what_may_be_old():
             assert "increase max-staleness" in str(refused.json()["detail"])
             assert one.get("/v1/kv/a?max-staleness=25h").status == 400
             assert one.get("/v1/kv/a?max-staleness=1h").body == b"1"
+            one.call("POST", "/v1/faults", b'{"drop_to": [], "drop_from": []}')  # or b waits to hand over

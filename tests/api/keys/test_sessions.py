@@ -12,6 +12,7 @@ import pytest
 from kvgossip.model.dot import parse_dot
 from kvgossip.model.frontier import FIRST
 from kvgossip.model.tokens.session import decode_session
+from kvgossip.node.forgetting import retirement
 from tests.api.served import memory_node, serving
 from tests.faults.calls import until
 
@@ -185,6 +186,19 @@ def test_a_batch_ends_with_the_session(pair):
     assert last_line(read) == last_line(written)
 
 
+@pytest.fixture(scope="module")
+def collected(short_or_long):
+    """A node that has advanced its frontier once. It will not do so again for two minutes."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(retirement, "LOOKS", 1_000)  # the first round begins sooner
+        with serving(memory_node()) as served:
+            served.put("/v1/kv/forgotten", b"1")
+            served.call("DELETE", "/v1/kv/forgotten")
+            until(lambda: served.node.replica.frontier != FIRST, "it forgets")
+            patch.undo()
+            yield served
+
+
 @pytest.mark.parametrize(
     ("method", "target", "accept", "body"),
     [
@@ -198,11 +212,11 @@ def test_a_batch_ends_with_the_session(pair):
         ("POST", "/v1/batch", "", b'{"op": "get", "key": "never"}\n'),
     ],
 )
-def test_an_answer_that_shows_nothing_names_the_frontier_of_its_node(served, method, target, accept, body):
+def test_an_answer_that_shows_nothing_names_the_frontier_of_its_node(collected, method, target, accept, body):
     """The key may have been deleted and forgotten. A node with an earlier frontier may still have it."""
+    served = collected
     served.put("/v1/kv/forgotten", b"1")
     served.call("DELETE", "/v1/kv/forgotten")
-    until(lambda: served.node.replica.frontier != FIRST, "it forgets")
     answer = served.call(method, target, body, {"Kv-Session": "new", "Accept": accept or "*/*"})
     token = last_line(answer) if accept or body else session_of(answer)
     session = decode_session(served.node.secret, token)

@@ -180,6 +180,7 @@ def test_a_disk_that_fills_ends_a_slow_backup_and_takes_writes_again(
     assert b"the disk is full" in rest[-200:]
 
 
+@pytest.mark.long
 def test_a_backup_of_a_full_disk_is_whole_although_keys_are_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

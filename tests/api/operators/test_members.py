@@ -227,6 +227,7 @@ def test_a_zombie_is_seen_as_such_by_all_and_sampled_by_nobody(
         until(lambda: members_of(one)["n2"]["is_fit"] is True)
 
 
+@pytest.mark.long
 def test_check_reports_for_how_long_a_member_that_does_not_answer_has_been_silent(
     one: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,6 +17,7 @@ from kvgossip.api.port import connection
 from kvgossip.api.port.closing import Closing
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
 from kvgossip.runtime.links.tcp import Progress
+from kvgossip.security import port_tls
 from tests.api.served import TIMEOUT_S, Served, memory_node, read_to_end, serving
 from tests.api.two_paths import Wire
 from tests.runtime.peers import until
@@ -212,6 +213,7 @@ def test_connections_over_the_limit_are_503(
             sock.close()
 
 
+@pytest.mark.long
 def test_an_idle_connection_is_closed_in_order(folder: Path, context: ssl.SSLContext) -> None:
     node = memory_node(tls_cert=folder / "node.pem", tuning=Tuning(connection_idle_ms=1))
     with serving(node) as served, dial(served, context) as sock:
@@ -220,8 +222,9 @@ def test_an_idle_connection_is_closed_in_order(folder: Path, context: ssl.SSLCon
 
 
 def test_a_renewed_certificate_is_shown_to_new_clients_and_old_connections_go_on(
-    folder: Path, context: ssl.SSLContext
+    folder: Path, context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(port_tls, "LOOK_EVERY_S", 0.05)
     path = write_certificate(folder / "renewed.pem")
     with serving(memory_node(tls_cert=path)) as served, dial(served, context) as old:
         before = fingerprint(old)

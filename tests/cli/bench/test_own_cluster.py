@@ -53,6 +53,7 @@ def test_it_reports_every_run_and_leaves_only_the_keys_of_others(cluster: Runnin
     wait_until(lambda: not cluster.count_keys())
 
 
+@pytest.mark.long
 def test_the_table_and_the_plot_work_while_other_clients_write(
     cluster: Running, capsys: Captured, tmp_path: Path
 ) -> None:
@@ -84,6 +85,7 @@ def other_client(cluster: Running) -> Iterator[None]:
         thread.join()
 
 
+@pytest.mark.long
 def test_the_verification_finds_changed_lost_and_resurrected_keys(
     cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -108,6 +110,7 @@ def test_the_verification_finds_changed_lost_and_resurrected_keys(
     wait_until(lambda: not cluster.count_keys())
 
 
+@pytest.mark.long
 def test_a_write_whose_response_was_lost_is_a_client_error_and_no_wrong_key(
     cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -187,6 +190,7 @@ def test_existing_fault_rules_are_left_alone(cluster: Running, capsys: Captured)
     cluster.nodes[1].call("DELETE", "/v1/faults")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("duration", ["100ms", "1h"], ids=["at the heal", "at a renewal"])
 def test_rules_that_someone_sets_during_the_run_end_it_and_stay(
     cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch, duration: str
@@ -221,6 +225,7 @@ def test_nodes_must_allow_faults(capsys: Captured) -> None:
         assert closed.nodes[0].get("/v1/status").json()["entries"] == 0
 
 
+@pytest.mark.long
 def test_it_uses_tls_and_needs_only_its_own_prefix_and_the_operate_permission(
     tmp_path: Path, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -246,6 +251,7 @@ def test_it_uses_tls_and_needs_only_its_own_prefix_and_the_operate_permission(
         assert main(words) == ExitCode.OK
 
 
+@pytest.mark.long
 def test_the_chaos_script_runs_its_rounds_even_beside_a_node_that_it_was_not_given(cluster: Running) -> None:
     script = [sys.executable, str(ROOT / "docker" / "chaos.py"), "--rounds", "2", "--cut-s", "0.1"]
     done = subprocess.run(

@@ -34,6 +34,7 @@ def answering(answer: bytes) -> Iterator[tuple[str, list[bytes]]]:
             listening.shutdown(socket.SHUT_RDWR)
 
 
+@pytest.mark.long
 def test_a_seed_that_redirects_is_not_followed() -> None:
     with answering(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n") as (elsewhere, followed):
         redirect = f"HTTP/1.1 302 Found\r\nLocation: http://{elsewhere}/\r\nContent-Length: 0\r\n\r\n"

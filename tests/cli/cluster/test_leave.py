@@ -6,6 +6,8 @@ import time
 from http.client import HTTPConnection
 from pathlib import Path
 
+import pytest
+
 from kvgossip.cli.demo.local_cluster import free_addresses
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
@@ -24,6 +26,7 @@ def wait_for(url: str, name: str, state: str) -> None:
         assert time.monotonic() < deadline_s, f"{name} is {seen}, not {state}"
 
 
+@pytest.mark.long
 def test_a_terminated_node_has_left_a_killed_one_is_down_and_both_come_back(tmp_path: Path) -> None:
     peer, address = free_addresses(2)
     first_arguments = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "n1")

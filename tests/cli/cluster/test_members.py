@@ -212,6 +212,7 @@ def test_events_end_with_the_right_to_see_them() -> None:
         )
 
 
+@pytest.mark.long
 def test_a_watch_prints_again_when_something_changed_and_ends_when_it_is_interrupted() -> None:
     with (
         serving(memory_node("n1", tuning=QUICK)) as one,
@@ -226,6 +227,7 @@ def test_a_watch_prints_again_when_something_changed_and_ends_when_it_is_interru
         assert watching.stdout.read() == "", "nothing has changed since"
 
 
+@pytest.mark.long
 def test_a_node_that_was_told_to_leave_does_and_its_process_ends(capfd: Captured) -> None:
     [peer] = free_addresses(1)
     arguments = ("serve", "--listen", "127.0.0.1:0", "--node")

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvgossip.cli.data import comparing
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.served import Served, memory_node, serving
@@ -41,7 +42,10 @@ def state(served: Served) -> list[object]:
     return [served.get("/v1/kv/visits").body, served.get("/v1/set/admins").json()["members"], site]
 
 
-def test_an_export_gives_another_node_the_same_sets_and_maps(served, other, tmp_path, capsys) -> None:
+def test_an_export_gives_another_node_the_same_sets_and_maps(
+    served, other, tmp_path, capsys, monkeypatch
+) -> None:
+    monkeypatch.setattr(comparing, "PAUSE_S", 0.0)
     file = tmp_path / "export"
     assert main(["export", "--to", str(file), "--url", url(served)]) == ExitCode.OK
     lines = [json.loads(line) for line in file.read_text().splitlines()]

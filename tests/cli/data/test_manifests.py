@@ -17,6 +17,7 @@ from tests.api.served import Served
 from tests.cli.data.test_brought import Captured, Take, held, served, take  # noqa: F401
 from tests.cli.processes import ROOT
 from tests.drawing import examples
+from tests.suites import long
 
 # ruff: noqa: F811
 
@@ -153,7 +154,7 @@ def limit_resources() -> None:
     resource.setrlimit(resource.RLIMIT_CPU, (20, 20))
 
 
-@pytest.mark.parametrize("what", BOMBS)
+@pytest.mark.parametrize("what", [what if what == "lists" else long(what) for what in BOMBS])
 def test_a_yaml_bomb_is_refused_in_bounded_memory_and_time(served: Served, what: str) -> None:
     make, said = BOMBS[what]
     words = [sys.executable, "-m", "kvgossip", "import", "--url", f"http://127.0.0.1:{served.port}"]

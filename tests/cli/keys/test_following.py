@@ -155,6 +155,7 @@ def test_another_outage_is_reported_unless_it_follows_at_once(
     assert capsys.readouterr().err.count("\n") == line_count
 
 
+@pytest.mark.long
 def test_a_frozen_node_is_skipped() -> None:
     with scripted(stream(present("1"), END), stream(put("2"))) as healthy, scripted() as frozen:
         assert kinds(Client(Nodes(f"{healthy.url},{frozen.url}")), 2) == ["present", "put"]
@@ -174,6 +175,7 @@ def test_a_fault_before_the_first_event_ends_the_command(fault: str) -> None:
         kinds(Client(node.url), 1)
 
 
+@pytest.mark.long
 def test_the_program_under_run_survives_an_outage_and_a_new_token(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("old")

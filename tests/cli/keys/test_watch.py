@@ -13,6 +13,7 @@ from kvgossip.cli.demo.local_cluster import free_addresses
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 from tests.faults.calls import until
+from tests.suites import long
 
 
 @contextmanager
@@ -117,7 +118,7 @@ time.sleep(600)
 """
 
 
-@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", [signal.SIGTERM, long(signal.SIGHUP), long(signal.SIGINT)])
 def test_a_restart_and_the_end_reach_what_the_command_has_started(served, tmp_path, number):
     log, script = tmp_path / "log", tmp_path / "server.py"
     script.write_text(SERVER)
@@ -148,6 +149,7 @@ def test_a_command_hears_which_keys_changed_and_of_no_renewal(served, tmp_path):
     assert log.read_text().splitlines() == [repr("changed/a\nchanged/b\\nc"), repr("changed/b\\nc")]
 
 
+@pytest.mark.long
 def test_what_is_there_is_left_out_if_only_new_is_asked_for(served, tmp_path):
     log = tmp_path / "log"
     served.put("/v1/kv/new/a", b"1")
@@ -163,6 +165,7 @@ def test_what_is_there_is_left_out_if_only_new_is_asked_for(served, tmp_path):
     assert log.read_text().splitlines()[0] == "new/c"
 
 
+@pytest.mark.long
 def test_a_command_may_call_kvgossip(served, tmp_path):
     log = tmp_path / "log"
     served.put("/v1/kv/calls/a", b"1")

@@ -19,6 +19,7 @@ from kvgossip.sim.tallies.comebacks import COLLECTED_MS
 from kvgossip.sim.tallies.trio import DOWN_MS, Trio
 from kvgossip.sim.tallies.two_sides import MAP, STR, X
 from tests.node.hand import Hand, kv
+from tests.suites import long
 
 TTL_MS = 120_000
 
@@ -100,7 +101,7 @@ def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_for
     assert shown(trio, STR) == [b"31"] * 3
 
 
-@pytest.mark.parametrize("is_past", [False, True])
+@pytest.mark.parametrize("is_past", [False, long(True)])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bool) -> None:
     trio = Trio(1)
@@ -143,7 +144,7 @@ def test_a_member_that_has_not_collected_a_counter_yet_does_not_give_its_ttl_to_
     assert without_outdated_end(anew, theirs, Frontier(2)) is theirs, "an end that is news counts"
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [0, *map(long, range(1, 8))])
 def test_the_cluster_answers_as_one_server_after_a_comeback(seed: int) -> None:
     assert comebacks.run(seed)
 

@@ -19,6 +19,7 @@ from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from kvgossip.wire.messages import FrontierShare
 from tests.node.hand import SECRET, WALL_MS, Hand, kv, mv, of_0_1_0, roots, run, with_tuning
+from tests.suites import long
 
 QUICK = with_tuning(
     frontier_interval_ms=1_200,
@@ -233,9 +234,9 @@ def test_a_clock_that_was_ahead_once_neither_stops_expiry_nor_ends_live_values()
 
 
 @EACH_KIND
-@pytest.mark.parametrize("sizes", [(1, 1), pytest.param((2, 1), marks=pytest.mark.long)])
+@pytest.mark.parametrize("sizes", [(1, 1), long((2, 1))])
 @pytest.mark.parametrize("deleting", [0, 1])
-@pytest.mark.parametrize("others", [0, 1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("others", [long(0), 1, long(2)])
 def test_two_sides_that_forgot_each_other_bring_no_delete_back(
     key: Key, sizes: tuple[int, int], deleting: int, others: int
 ) -> None:

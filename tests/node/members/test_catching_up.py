@@ -18,6 +18,7 @@ from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import SECRET, WALL_MS, Hand, kv, mv, roots, run, with_tuning
+from tests.suites import long
 
 OTHER_SEED = 4_711
 SLOW = with_tuning(batch_rows_max=4, exchange_requests_max=1)
@@ -496,7 +497,9 @@ def test_an_empty_cluster_that_joins_one_with_data_copies_and_is_no_complete_cop
     assert roots(new) == roots([one])
 
 
-@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+@pytest.mark.parametrize(
+    "order", [order if order == (0, 1, 2) else long(order) for order in permutations(range(3))], ids=str
+)
 def test_if_all_nodes_copy_none_serves_before_it_has_compared_with_each(order: tuple[int, ...]) -> None:
     """The only source is lost and forgotten. Two nodes have nothing of it, and the third has a part."""
     one = filled()

@@ -347,6 +347,7 @@ def test_a_token_survives_its_way():
     assert decode_token(SECRET, encode_token(SECRET, seen, FIRST), lambda name: None) == seen
 
 
+@pytest.mark.long
 def test_the_last_changes_are_known_until_there_are_too_many():
     recent, clock = Recent(NodeClock()), NodeClock()
     clocks = []

@@ -5,6 +5,7 @@ import pytest
 from kvgossip.config import Profile, Tuning
 from tests.node.hand import with_tuning
 from tests.node.zones.sites import DELAY_MS, Sites, named
+from tests.suites import long
 
 TWO = "a1 a2 a3 b1 b2 b3"
 THREE = f"{TWO} c1 c2 c3"
@@ -24,6 +25,7 @@ def test_a_write_from_any_node_crosses_once_and_is_everywhere_after_one_hop(name
     assert sites.entries == {z: 2 * sum(name[0] != z for name in sites.hands) for z, *_ in sites.hands}
 
 
+@pytest.mark.long
 def test_periodic_anti_entropy_adds_little_to_a_steady_stream_of_writes() -> None:
     sites = Sites(TWO)
     for number in range(300):
@@ -39,7 +41,7 @@ def test_periodic_anti_entropy_adds_little_to_a_steady_stream_of_writes() -> Non
         (TWO, 4_000, Profile.LAN),
         (TWO, 12_000, Profile.LAN),
         (TWO, 20_000, Profile.WAN),
-        (THREE, 30_000, Profile.LAN),
+        long(THREE, 30_000, Profile.LAN),
     ],
 )
 def test_what_was_written_during_a_partition_crosses_once(names: str, cut_ms: int, profile: Profile) -> None:

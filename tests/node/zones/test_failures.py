@@ -12,6 +12,7 @@ from kvgossip.wire import codec
 from kvgossip.wire.messages import ExchangeOpen
 from tests.node.hand import kv, with_tuning
 from tests.node.zones.sites import Sites, named
+from tests.suites import long
 
 TWO = "a1 a2 a3 b1 b2 b3"
 INTERVAL_MS = Tuning().exchange_interval_ms
@@ -61,7 +62,7 @@ def test_a_writer_that_cannot_reach_a_zone_has_its_gateway_deliver() -> None:
     sites.wait(sites.are_equal, 3_000)
 
 
-@pytest.mark.parametrize("bridge", ["a1 b3", "a3 b1", "a3 b2"])
+@pytest.mark.parametrize("bridge", [long("a1 b3"), long("a3 b1"), "a3 b2"])
 def test_a_single_link_between_any_two_nodes_is_enough(bridge: str) -> None:
     sites = Sites(TWO)
     sites.isolate_zones()

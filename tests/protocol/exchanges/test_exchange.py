@@ -138,6 +138,7 @@ def test_an_entry_crosses_the_wire_once() -> None:
     assert len(carried) <= 42 + 20, "an entry that is older at its sender comes back once, merged"
 
 
+@pytest.mark.long
 def test_the_cost_is_that_of_the_difference_not_of_the_data() -> None:
     costs = []
     for size in (1_000, 8_000):
@@ -556,6 +557,7 @@ def test_a_session_that_is_given_up_takes_nothing_more() -> None:
     assert exchange.next_deadline_ms() is None
 
 
+@pytest.mark.long
 def test_what_is_under_way_is_bounded_although_everything_differs() -> None:
     a, b = Side(1), Side(2)
     a.put_many(f"a{i}" for i in range(6_000))

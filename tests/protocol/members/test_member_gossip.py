@@ -150,6 +150,7 @@ def test_a_part_of_the_whole_holds_this_node_and_who_changed_last() -> None:
     assert len(set.union(*mentioned)) > 800, "the rest is random: all come in their turn"
 
 
+@pytest.mark.long
 def test_a_joiner_of_a_cluster_of_1000_learns_all_in_bounded_messages() -> None:
     seed = Hand(1, *[member(i) for i in range(2, 1_001)])
     joiner = Hand(5_000)

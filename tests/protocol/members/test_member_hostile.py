@@ -139,6 +139,7 @@ def test_a_later_generation_of_a_live_node_is_told_to_it_as_a_copy() -> None:
     lair.cluster.check()
 
 
+@pytest.mark.long
 def test_a_record_with_another_address_makes_nobody_send_much_there() -> None:
     """Fifty members that do not exist, at the address of a third party: news and pings until they are given
     up, and then a ping now and then. (A whole node sends none of it before whoever is there has proven that
@@ -178,6 +179,7 @@ def ghosts(lair: Lair, first: int, count: int) -> m.MemberNews:
     return m.MemberNews(tuple(told), ())
 
 
+@pytest.mark.long
 def test_who_invents_members_without_end_fills_a_bounded_table_and_pushes_nobody_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -206,6 +208,7 @@ def test_who_invents_members_without_end_fills_a_bounded_table_and_pushes_nobody
     assert sent <= 2_000, f"{sent:.0f} bytes/s a node although nothing happens"
 
 
+@pytest.mark.long
 def test_a_hundred_thousand_invented_members_cost_one_node_a_bounded_amount_of_memory() -> None:
     lair = Lair()
     membership = lair.victim.membership

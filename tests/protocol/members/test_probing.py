@@ -297,6 +297,7 @@ def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_time
     assert probed == [*hand.table.suspects] * probe_count
 
 
+@pytest.mark.long
 def test_a_node_excuses_the_probes_of_one_newcomer_a_minute() -> None:
     hand = Hand(1)
     for number in range(2, 200):

@@ -14,6 +14,7 @@ from kvgossip.runtime.addresses.seeds import Seeds
 from kvgossip.runtime.loop import run
 from tests.runtime.nodes import Loopback, alive, started
 from tests.runtime.peers import Peer, until
+from tests.suites import long
 
 Answer = list[tuple[int, int, int, str, tuple[str, int]]]
 Resolve = Callable[[Mapping[str, list[str] | None]], None]
@@ -150,7 +151,7 @@ def test_a_name_that_the_start_has_looked_up_is_asked_by_its_address(resolve: Re
     run(main())
 
 
-@pytest.mark.parametrize("stale", [None, ["127.0.0.2"]], ids=["unresolved", "only itself"])
+@pytest.mark.parametrize("stale", [None, long(["127.0.0.2"])], ids=["unresolved", "only itself"])
 def test_an_empty_node_that_waits_for_its_seeds_is_unready_until_dns_leads_to_the_data(
     resolve: Resolve, stale: list[str] | None
 ) -> None:

@@ -28,6 +28,7 @@ class Translated(Loopback):
         return transport
 
 
+@pytest.mark.long
 def test_nodes_with_one_address_find_each_other_by_their_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
     async def advertised_at_start(*settings: object) -> Advertised:
         return Advertised(INSIDE, Address("127.0.0.1:7700"), "as it finds itself behind its router")

@@ -17,6 +17,7 @@ from kvgossip.runtime.links import transport as transport_module
 from kvgossip.runtime.links.websocket import DialledSocket
 from kvgossip.runtime.loop import run
 from tests.runtime.peers import Peer, run_with_two, until
+from tests.suites import long
 
 ROOT = Path(__file__).parents[3]
 
@@ -80,7 +81,7 @@ def test_an_unanswered_link_is_kept_alive_by_pings_and_needs_none_while_all_is_a
 
 
 @pytest.mark.usefixtures("quick_silence")
-@pytest.mark.parametrize("frames", [1, 50])
+@pytest.mark.parametrize("frames", [1, long(50)])
 def test_a_frozen_peer_is_given_up_although_its_kernel_answers_and_is_reached_when_it_thaws(
     monkeypatch: pytest.MonkeyPatch, frames: int
 ) -> None:

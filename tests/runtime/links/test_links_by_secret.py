@@ -169,6 +169,7 @@ def test_whoever_breaks_tls_between_two_nodes_gets_no_link_and_both_say_why(
     run(main())
 
 
+@pytest.mark.usefixtures("quick_vote")
 def test_whoever_decrypts_between_two_nodes_gets_no_link_and_both_say_why(tmp_path: Path) -> None:
     async def main() -> None:
         async with (

@@ -112,6 +112,7 @@ def test_who_reaches_us_while_our_own_try_hangs_does_not_wait_for_its_end(
     run_with_two(main)
 
 
+@pytest.mark.long
 def test_a_handshake_with_a_cut_peer_hangs_and_goes_on_after_the_heal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

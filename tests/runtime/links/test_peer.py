@@ -38,6 +38,7 @@ def test_frames_whose_peer_is_not_even_tried_are_reported_once_and_the_next_at_o
     run_with_two(main)
 
 
+@pytest.mark.long
 def test_frames_of_a_node_that_is_late_itself_wait_longer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_module, "FRAMES_WAIT_S", 0.1)
 
@@ -52,6 +53,7 @@ def test_frames_of_a_node_that_is_late_itself_wait_longer(monkeypatch: pytest.Mo
     run_with_two(main)
 
 
+@pytest.mark.long
 def test_a_try_that_began_before_a_link_does_not_judge_the_frames_after_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

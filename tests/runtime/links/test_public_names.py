@@ -27,6 +27,7 @@ def test_no_module_imports_inner_parts() -> None:
     imported = {
         name
         for path in FILES
+        if "aiohttp" in path.read_text()
         for module, names in imports_of(path)
         if module.split(".")[0] == "aiohttp"
         for name in (module, *(f"{module}.{name}" for name in names if name.startswith("_")))

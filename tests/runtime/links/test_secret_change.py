@@ -10,6 +10,7 @@ from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import Loopback, alive, started
 from tests.runtime.peers import until
+from tests.suites import long
 
 OLD, NEW = "the old secret of all", "the new secret of all"
 NONE = "no-secret"
@@ -25,7 +26,7 @@ def saved(directory: Path, old: str, step: int) -> Path | None:
     return file
 
 
-@pytest.mark.parametrize(("is_on_disk", "old"), [(True, OLD), (False, OLD), (True, NONE)])
+@pytest.mark.parametrize(("is_on_disk", "old"), [(True, OLD), long(False, OLD), long(True, NONE)])
 def test_nodes_change_the_secret_in_three_steps_and_hold_the_same_tree(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_on_disk: bool, old: str
 ) -> None:

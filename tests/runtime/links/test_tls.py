@@ -131,6 +131,7 @@ def test_with_an_authority_only_nodes_that_it_has_signed_get_a_link(tmp_path: Pa
     run(main())
 
 
+@pytest.mark.usefixtures("quick_vote")
 @pytest.mark.parametrize("run", [run, asyncio.run])
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])
 @pytest.mark.parametrize("ca", [None, "one"])
@@ -227,6 +228,7 @@ def test_both_sides_see_the_certificate_of_this_very_connection(tmp_path: Path) 
     run(main())
 
 
+@pytest.mark.usefixtures("quick_vote")
 def test_whoever_decrypts_between_two_nodes_gets_no_link(tmp_path: Path) -> None:
     async def main() -> None:
         async with (

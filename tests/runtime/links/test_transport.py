@@ -85,6 +85,7 @@ def test_a_node_that_reaches_itself_never_tries_that_address_again() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_another_cluster_and_another_secret_are_refused_once_for_the_log_on_both_sides() -> None:
     async def main() -> None:
         async with (

@@ -50,6 +50,7 @@ def test_a_web_page_cannot_open_a_link() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_half_open_connections_are_closed_within_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(websocket_module, "OPENING_TIMEOUT_S", 2.0)
 

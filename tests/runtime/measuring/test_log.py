@@ -121,14 +121,18 @@ def events_of_the_code() -> set[str]:
     """The names of all events that are written to the log: constants that are given to what writes them."""
     found = {f"member-{kind}" for kind in ("restarted", "changed", "alive", "joined")}
     found |= {f"member-{state.name.lower()}" for state in MemberState if state is not MemberState.ALIVE}
+    writers = ("Event", "log", "_log_event", "_report")
     for path in Path(kvgossip.__file__).parent.rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+        source = path.read_text()
+        if not any(f"{name}(" in source for name in writers):  # parsing every file takes seconds
+            continue
+        for node in ast.walk(ast.parse(source)):
             if not isinstance(node, ast.Call) or not node.args or path.parent.name == "sim":
                 continue
             name = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
             first = node.args[0]
             is_text = isinstance(first, ast.Constant) and isinstance(first.value, str)
-            if is_text and name in ("Event", "log", "_log_event", "_report") and "-" in first.value:
+            if is_text and name in writers and "-" in first.value:
                 found.add(first.value)
     return found
 

@@ -88,6 +88,7 @@ def test_a_compaction_without_room_is_left_out_and_due_as_soon_as_there_is_some(
     store.check_invariants()
 
 
+@pytest.mark.long
 def test_on_a_tight_disk_writers_keep_the_new_tables_few(store: RocksStore, disk: Disk) -> None:
     """They can only be compacted together. Without that there would be some twenty."""
     fill(store)
