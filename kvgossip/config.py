@@ -523,6 +523,13 @@ class Tuning:
     Raise it so that fewer reads need disk access and decompression. The node then uses that much more memory.
     """
 
+    read_cache_bytes: int = 0
+    """The memory for the cached responses to reads of hot keys. 0 means a sixteenth of the memory limit,
+    between 4 and 64 MiB, or 64 MiB if there is no limit. A key takes about 1 kB plus its value.
+
+    Raise it if more keys are read often than fit. A value of 1 turns the cache off.
+    """
+
     stream_bytes_max: int = 0
     """The memory budget for unsent data across all watches and other streaming responses. 0 means an eighth
     of the memory limit, between 8 and 256 MiB, or 256 MiB if there is no limit.

@@ -42,7 +42,7 @@ class Connections:
         self.handle = Router(service).handle
         self.heads = Heads()
         self.closes_after_s = closing_time_s(node.settings.tuning.connection_idle_ms)
-        self.short_path = ShortPath(service, closes_after_s=self.closes_after_s)
+        self.short_path = ShortPath(service, self.heads, closes_after_s=self.closes_after_s)
         self.is_ending = False
         self.watches_max = max(WATCHES_MIN, files_max() - FILES_KEPT)
         self.opened: set[Connection] = set()

@@ -11,17 +11,20 @@ cost half of what they cost one by one. Writes are staged together in the same w
 With accounts, a request takes the short path if its account was identified before and has the right to what
 it asks for. Whoever must be identified or refused takes the long one.
 
+The responses for hot keys are cached, and later requests for them never get here (``api/cached_gets.py``).
+
 Some reads turn out not to be plain: the key cannot be read, a precondition fails, or an ``mv`` key has
 several large values. They begin anew on the long path.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from time import monotonic
 from typing import TypeVar
 
+from kvgossip.api.cached_gets import CachedGets
 from kvgossip.api.http.answer import CONNECTION_CLOSE, Answer
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.head import PlainHead
@@ -34,6 +37,7 @@ from kvgossip.api.keys import kv, mv
 from kvgossip.api.keys.form_tag import demand_of_write
 from kvgossip.api.keys.precondition import explain_failure
 from kvgossip.api.keys.writes import answer_write
+from kvgossip.api.port.heads import Heads
 from kvgossip.api.port.listener import Asker
 from kvgossip.api.session import HEADER
 from kvgossip.errors import KvGossipError, TokenError
@@ -41,6 +45,7 @@ from kvgossip.model.ids import Key, Kind
 from kvgossip.model.value import Value
 from kvgossip.node.contract.results import Written
 from kvgossip.node.reading.view import View
+from kvgossip.node.writing.changes import NO_CONDITION
 from kvgossip.runtime.turns import SLICE_S
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
@@ -64,7 +69,7 @@ _log = logging.getLogger("kvgossip.api")
 class ShortPath:
     """The short path of one node, for all its connections."""
 
-    def __init__(self, service: Service, *, closes_after_s: float) -> None:
+    def __init__(self, service: Service, heads: Heads, *, closes_after_s: float) -> None:
         self._service = service
         self._node = service.node
         self._connection = keep_alive_lines(closes_after_s)
@@ -72,12 +77,17 @@ class ShortPath:
         self._names = OwnNames(service.node)
         self._anybody = Caller(service.node)
         """The caller of all requests without a session, unless the node has accounts or TLS."""
+        self._cached = CachedGets(service.node, heads, self._find_caller)
+        self.answer_cached = self._cached.answer
+        self._hot: Collection[Key] = ()
+        """The keys that are being answered and whose responses are to be cached."""
         self._asked: list[_Asked] = []
         """The GETs and HEADs of this turn of the loop."""
 
     def announce_end(self) -> None:
         """From now on each answer says that the connection is closed after it."""
         self._connection = CONNECTION_CLOSE
+        self._node.read_cache.clear()
 
     def begin(self, request: Request, asker: Asker) -> bool:
         """Begin to answer; ``asker`` is told later. False if the request must take the long path."""
@@ -85,10 +95,7 @@ class ShortPath:
         if plain is None or key is None or request.body is None:
             return False
         caller: Caller | None = self._anybody
-        is_guarded = self._node.guard is not None or self._node.settings.tls_cert is not None
-        if is_guarded and not self._names.has(plain.host):
-            return False
-        if is_guarded or plain.session:
+        if plain.session or self._node.guard is not None or self._node.settings.tls_cert is not None:
             caller = self._find_caller(plain, request.connection.client)
         if caller is None or not (caller.may_enter() if plain.session else self._node.is_ready):
             return False
@@ -103,7 +110,10 @@ class ShortPath:
         return True
 
     def _find_caller(self, plain: PlainHead, client: str) -> Caller | None:
-        """None unless the account is known, and the session token is valid."""
+        """None unless the request calls this node by its name, and its account and token are known."""
+        node = self._node
+        if (node.guard is not None or node.settings.tls_cert is not None) and not self._names.has(plain.host):
+            return None
         permit = self._service.access.recognize(plain.authorization, client)
         try:
             session = self._service.sessions.read(plain.session) if plain.session else None
@@ -125,8 +135,10 @@ class ShortPath:
 
     def _answer_some(self, asked: list[_Asked]) -> None:
         views: Sequence[View | Exception]
+        keys = [one[1] for one in asked]
+        self._hot = () if self._connection is CONNECTION_CLOSE else self._node.read_cache.admit(keys)
         try:
-            views = operations.read_many([one[3] for one in asked], [one[1] for one in asked])
+            views = operations.read_many([one[3] for one in asked], keys)
         except Exception as error:
             views = [error] * len(asked)
         for one, view in zip(asked, views, strict=True):
@@ -187,7 +199,15 @@ class ShortPath:
             if plain.session:
                 answer.add_headers({HEADER: caller.token()})
             end_request(self._node, path, method, answer)
-            asker.answer_plain(answer.encode(is_head=is_head, connection=self._connection), is_last=False)
+            response = answer.encode(is_head=is_head, connection=self._connection)
+            if (
+                key in self._hot
+                and method == "GET"
+                and plain.condition is NO_CONDITION
+                and isinstance(outcome, View)
+            ):
+                self._cached.store(request.target, outcome, answer.status, response)
+            asker.answer_plain(response, is_last=False)
         except Exception:
             _log.exception("a request failed: %s %s", method, request.raw_path)
             self._node.measures.requests[path, method, 500] += 1

@@ -49,6 +49,7 @@ from kvgossip.runtime.links.transport import Transport
 from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.measuring.measures import Measures
 from kvgossip.runtime.measuring.trace import ReadableTrace
+from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.store.base import Batch, Store
 
 WRITES_WAITING_MAX = 256
@@ -94,6 +95,7 @@ class Engine:
         publish: Callable[[MemberEvent], None],
         *,
         gathered_bytes_max: int,
+        read_cache: ReadCache,
         laboratory: Laboratory | None = None,
         on_commit: Callable[[int], None] | None = None,
     ) -> None:
@@ -112,6 +114,10 @@ class Engine:
         self.internal_errors = 0
         """Inputs and effects that failed in an unforeseen way; each is in the log."""
         self._replica = replica
+        self._store = store
+        self._read_cache = read_cache
+        self._cached_for: tuple[bool, int, int] | None = None
+        """What all cached responses depend on: readiness, the seed of the versions, the clock correction."""
         self._log = log
         self._trace = trace
         self._publish = publish
@@ -296,9 +302,11 @@ class Engine:
         self._commits_in_flight -= 1
         self._has_commit_failed = error is not None
         if error is None:
+            self._read_cache.invalidate(batch.changes)
             self._feed_while_closing(self._replica.handle_committed, batch, read_now())
             self._delay.handle_committed(len(batch.changes), time.monotonic())
         else:
+            self._read_cache.clear()  # the store may be reopened, with or without this batch
             self._feed_while_closing(self._replica.handle_commit_failed, batch, error, read_now())
         self._note_disk()
         if not self._commits_in_flight:  # the next one is submitted in another turn of the loop
@@ -306,9 +314,16 @@ class Engine:
             for look in waiting:
                 look()
         self.is_started = True
-        self.is_ready = not self._replica.is_catching_up
+        self._note_readiness()
         if not self._first_commit.done():
             self._first_commit.set_result(None)
+
+    def _note_readiness(self) -> None:
+        self.is_ready = self.is_started and not self._replica.is_catching_up
+        state = self.is_ready, self._store.digest_seed, self._replica.clock_correction_ms
+        if state != self._cached_for:
+            self._cached_for = state
+            self._read_cache.clear()
 
     def _note_disk(self) -> None:
         """Say once that the disk takes no more values, and once that it takes them again."""
@@ -446,7 +461,7 @@ class Engine:
         except Exception:
             self._note_internal_error()
             return
-        self.is_ready = self.is_started and not self._replica.is_catching_up
+        self._note_readiness()
         for effect in effects:
             try:
                 self._perform(effect)

@@ -14,10 +14,12 @@ from typing import NamedTuple
 from kvgossip.config import Tuning
 
 SHARE = 8
-"""The block cache and the streams may each take one part in this many of the limit."""
+"""The block cache and the streams may each take one part in this many of the limit, and the read cache
+half as much."""
 SIZE_BYTES_MIN = 8 << 20
 BLOCK_CACHE_BYTES_MAX = 128 << 20
 STREAM_BYTES_MAX = 256 << 20
+READ_CACHE_BYTES_MAX = 64 << 20
 _UNLIMITED_BYTES = 1 << 60
 """Version 1 reports the absence of a limit as a number above this."""
 _PROCESS = Path("/proc/self")
@@ -28,6 +30,7 @@ class MemorySizes(NamedTuple):
 
     block_cache_bytes: int
     stream_bytes_max: int
+    read_cache_bytes: int
 
 
 class MemoryGroup(NamedTuple):
@@ -43,6 +46,7 @@ def choose_sizes(tuning: Tuning, limit_bytes: int | None) -> MemorySizes:
     return MemorySizes(
         tuning.block_cache_bytes or min(share, BLOCK_CACHE_BYTES_MAX),
         tuning.stream_bytes_max or min(share, STREAM_BYTES_MAX),
+        tuning.read_cache_bytes or min(share // 2, READ_CACHE_BYTES_MAX),
     )
 
 

@@ -48,6 +48,7 @@ from kvgossip.runtime.measuring.vitals import VitalsMeter
 from kvgossip.runtime.measuring.watchdog import Watchdog
 from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
+from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.start import (
     listen_for_peers,
@@ -142,7 +143,9 @@ class Node(ClientWrites):
         self.measures = Measures()
         self.member_feed = MemberFeed(self._log.write)
         self.key_feed = KeyFeed()
-        self.streams = StreamBudget(choose_sizes(settings.tuning, read_memory_limit()).stream_bytes_max)
+        sizes = choose_sizes(settings.tuning, read_memory_limit())
+        self.streams = StreamBudget(sizes.stream_bytes_max)
+        self.read_cache = ReadCache(sizes.read_cache_bytes)
         self._watchdog = Watchdog(self._log.write, self.measures.loop_lag)
         self._vitals = VitalsMeter(settings.data_dir, lambda: self._watchdog.stall_count)
         self._names = Names()
@@ -222,6 +225,7 @@ class Node(ClientWrites):
             **self.replica.status().counters,
             **self._transport.counters(),
             "internal_errors": self._running().internal_errors,
+            "read_cache_hits": self.read_cache.hit_count,
             "loop_stalls": self._watchdog.stall_count,
             **self.compactor.counters(),
         }
@@ -339,6 +343,7 @@ class Node(ClientWrites):
             self.measures,
             self.member_feed.publish,
             gathered_bytes_max=self.settings.tuning.staged_bytes_max,
+            read_cache=self.read_cache,
             laboratory=self.laboratory,
             on_commit=self._on_commit,
         )
@@ -383,6 +388,7 @@ class Node(ClientWrites):
         """
         if self._draining is None:
             self._is_stopping = self._vitals.is_stopping = True
+            self.read_cache.clear()
             engine = self._running()
             engine.handle_vitals(self._vitals.read())
             self._unreachable.close()
@@ -508,6 +514,7 @@ class Node(ClientWrites):
         apis = {status.member.api for status in self.replica.members(self.now())}
         pages = {origin for api in apis for origin in origins_of(api)}
         self.allowed_origins = self.settings.allowed_origins | pages
+        self.read_cache.clear()
 
     async def _measure_vitals(self, engine: Engine) -> None:
         while True:

@@ -27,7 +27,7 @@ OF_CLIENTS = {
 """Limits that docs/HTTP.md lists."""
 
 OF_OPERATORS = (
-    *("block_cache_bytes", "stream_bytes_max", "staged_bytes_max", "transfer_bytes_max"),
+    *("block_cache_bytes", "read_cache_bytes", "stream_bytes_max", "staged_bytes_max", "transfer_bytes_max"),
     *("compaction_quiet_ms", "connection_idle_ms", "exchange_interval_ms", "clock_drift_ms_max"),
     *("forget_after_ms", "phi_threshold", "cross_zone_share", "repair_bytes_per_s"),
 )

@@ -25,6 +25,7 @@ from kvgossip.runtime.engine import HELD_S, WRITES_WAITING_MAX, Engine
 from kvgossip.runtime.loop import run
 from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.measuring.measures import Measures
+from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.store.base import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import QUICK, Loopback, cluster, kv, started
@@ -33,6 +34,8 @@ from tests.runtime.peers import until
 
 class Listener:
     """What the engine needs of a replica, with one deadline; it writes down what comes in which order."""
+
+    clock_correction_ms = 0
 
     def __init__(self, due_ms: int) -> None:
         self.heard: list[str] = []
@@ -83,6 +86,7 @@ def test_what_came_while_the_loop_was_held_is_read_before_the_timer_is_told(
             Measures(),
             lambda event: None,
             gathered_bytes_max=1,
+            read_cache=ReadCache(1),
         )
         near, far = socket.socketpair()
 
@@ -108,7 +112,16 @@ def test_no_input_reaches_the_replica_while_the_store_is_closed(monkeypatch: pyt
     async def main() -> None:
         replica, store, may_end = Listener(due_ms=0), MemoryStore(0), threading.Event()
         log = Log(node="n1", cluster="test", stream=io.StringIO())
-        engine = Engine(cast(Replica, replica), store, log, None, Measures(), print, gathered_bytes_max=1)
+        engine = Engine(
+            cast(Replica, replica),
+            store,
+            log,
+            None,
+            Measures(),
+            print,
+            gathered_bytes_max=1,
+            read_cache=ReadCache(1),
+        )
 
         def while_closing() -> None:
             engine.receive(Address("peer"), b"frame")

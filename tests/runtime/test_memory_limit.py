@@ -45,14 +45,17 @@ def test_a_system_without_cgroups_has_no_limit(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("limit", "sizes"), [(None, (128, 256)), (1 << 40, (128, 256)), (256 * MIB, (32, 32)), (MIB, (8, 8))]
+    ("limit", "sizes"),
+    [(None, (128, 256, 64)), (1 << 40, (128, 256, 64)), (256 * MIB, (32, 32, 16)), (MIB, (8, 8, 4))],
 )
-def test_sizes_follow_the_limit(limit: int | None, sizes: tuple[int, int]) -> None:
-    assert choose_sizes(Tuning(), limit) == (sizes[0] * MIB, sizes[1] * MIB)
+def test_sizes_follow_the_limit(limit: int | None, sizes: tuple[int, ...]) -> None:
+    assert choose_sizes(Tuning(), limit) == tuple(size * MIB for size in sizes)
 
 
 def test_a_setting_overrides_the_limit() -> None:
-    assert choose_sizes(Tuning(block_cache_bytes=1 << 30, stream_bytes_max=5), 256 * MIB) == (1 << 30, 5)
+    assert choose_sizes(
+        Tuning(block_cache_bytes=1 << 30, stream_bytes_max=5, read_cache_bytes=1), 256 * MIB
+    ) == (1 << 30, 5, 1)
 
 
 def test_a_node_opens_its_database_with_that_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

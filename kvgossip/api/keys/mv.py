@@ -47,7 +47,7 @@ def show(secret: ClusterSecret, request: Request, view: View, condition: Conditi
     headers = context_headers(secret, view.key, view.context, view.version, sent) | CACHING
     if value is None:
         return not_found(view, lines_of(headers))
-    types = [shown_type(one) for one in view.values]
+    types = [shown_type(one.value) for one in view.siblings if one.value is not None]
     form = choose_form(request, types)
     tag = tag_of(view.version, form, is_single=len(types) == 1)
     headers |= {"ETag": f'"{tag}"', "Kv-Stamp": format_stamp(view.stamp), "Kv-Dot": str(view.dot)}

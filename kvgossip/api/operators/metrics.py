@@ -80,6 +80,7 @@ _COUNTERS = {
     "corrupt_rows": "Reads that found a corrupt row.",
     "reads_failed": "Reads that failed with a disk error, although the row may be intact.",
     "internal_errors": "Unexpected internal errors, which indicate a bug.",
+    "read_cache_hits": "Reads that were answered from the cache. They also count as requests.",
     "loop_stalls": "Times the event loop was blocked for more than a second.",
     "compactions": "Successful compactions, whether automatic or started by `kvgossip compact`.",
     "compaction_freed_bytes": "Disk space freed by compactions.",
@@ -107,6 +108,7 @@ class NodeCollector(Collector):
             "Open links to peers that are not encrypted.",
             len(self._node.unencrypted_links()),
         )
+        yield _gauge("read_cache_bytes", "Memory used by cached responses.", self._node.read_cache.size_bytes)
         yield from self._seeds()
         yield from self._members()
         measures = self._node.measures

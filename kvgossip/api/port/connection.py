@@ -3,9 +3,10 @@
 ``states.py`` has the table of its states. Each state has a deadline, and one timer serves them all: it looks
 what is due, so a state that ends in time costs no timer.
 
-``reader.py`` finds the requests. A plain one is answered by the short path (``api/short_path.py``) without a
-task: a PUT once the disk has it, a GET at the end of this turn of the event loop. All others get a task and
-the router. What a client sends meanwhile waits as bytes.
+``reader.py`` finds the requests. A cached response is sent at once (``api/cached_gets.py``). Any other
+plain request is answered by the short path (``api/short_path.py``) without a task: a PUT once the disk has
+it, a GET at the end of this turn of the event loop. All others get a task and the router.
+What a client sends meanwhile waits as bytes.
 
 In every state a client must read what it is sent, within ``ANSWER_TIMEOUT_S``, or some of it if it follows
 keys. While it does not, its next request waits.
@@ -49,6 +50,7 @@ FIRST_REQUEST_S = 0.2
 CONNECTIONS_MAX = 1_000
 WAITING_BYTES_MAX = 64 << 10
 """With more than this behind the request that is being answered, the node reads no further."""
+_G = ord("G")
 
 
 class Connection(asyncio.Protocol):
@@ -57,6 +59,8 @@ class Connection(asyncio.Protocol):
     def __init__(self, listener: "Listener[Connection]") -> None:
         self._listener = listener
         self._short_path = listener.short_path
+        self._find_cached = listener.node.read_cache.find
+        self._answer_cached = listener.short_path.answer_cached
         self._loop = asyncio.get_running_loop()
         self.client = ""
         self.closes_after_s = listener.closes_after_s
@@ -114,6 +118,16 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         state, reader = self._state, self._reader
+        if data[0] == _G:
+            line, _, rest = data.partition(b"\r\n")
+            cached = self._find_cached(line)
+            if cached is not None and state is IDLE and not reader.waiting and self._unread.until_s == inf:
+                response = self._answer_cached(cached, rest, self.client)
+                if response is not None and self._transport is not None:
+                    self._transport.write(response)
+                    self.free_since_s = now_s = self._loop.time()
+                    self._is_new, self._deadline_s = False, now_s + self.closes_after_s
+                    return
         if state is CLOSING:
             return
         reader.receive(data)

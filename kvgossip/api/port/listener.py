@@ -10,6 +10,7 @@ from kvgossip.api.http.request import Request
 from kvgossip.api.http.web_pages import page_headers
 from kvgossip.api.port.heads import Heads
 from kvgossip.runtime.node import Node
+from kvgossip.runtime.read_cache import Cached
 from kvgossip.service.errors import BUG_DETAIL
 
 C = TypeVar("C", contravariant=True)
@@ -32,6 +33,8 @@ class Asker(Protocol):
 
 class PlainAnswers(Protocol):
     """What answers plain requests: the short path."""
+
+    answer_cached: Callable[[Cached, bytes, str], bytes | None]
 
     def begin(self, request: Request, asker: Asker) -> bool: ...
 

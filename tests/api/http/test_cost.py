@@ -107,6 +107,7 @@ async def count_request(request: bytes, accounts: Path | None = None, authorizat
     A session goes on with the token of each answer.
     """
     node = memory_node(accounts=accounts)
+    node.read_cache.admit = lambda keys: ()  # these are the costs of a miss
     if node.guard is not None:
         await node.guard.identify(authorization, "127.0.0.1")
     await node.start()

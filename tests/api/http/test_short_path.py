@@ -152,14 +152,17 @@ def test_a_put_that_waits_longer_than_an_idle_connection_may_is_answered(
     assert plain == ["HTTP/1.1 201 Created"]
 
 
-def test_an_answer_gives_the_next_request_its_time(monkeypatch: pytest.MonkeyPatch, plain: list[str]) -> None:
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_an_answer_gives_the_next_request_its_time(
+    monkeypatch: pytest.MonkeyPatch, plain: list[str], is_cached: bool
+) -> None:
     monkeypatch.setattr(keep_alive, "GRACE_S", 0.5)
     with serving(memory_node(tuning=Tuning(connection_idle_ms=1))) as served, connected(served) as raw:
         began_s = time.monotonic()
         while time.monotonic() < began_s + 1.0:
-            assert ask(raw, GET % b"a").startswith(b"HTTP/1.1 404 ")
+            assert ask(raw, GET % (b"a" if is_cached else b"%d" % len(plain))).startswith(b"HTTP/1.1 404 ")
         assert read_to_end(raw) == b""
-    assert len(plain) > 10
+    assert (served.node.read_cache.hit_count if is_cached else len(plain)) > 10
 
 
 def test_a_shutdown_waits_for_a_put(disk: Disk, plain: list[str]) -> None:

@@ -1,0 +1,109 @@
+"""Encoded responses to the reads of hot keys, which every front end of a node shares.
+
+A front end stores a response under the bytes by which it recognizes the request. The engine drops it in the
+step that makes a change of its key visible, before any client is told of that change. It empties the cache
+whenever something else changes that a response depends on.
+
+A key is admitted on its second miss within the last ``RECENT_MAX`` missed keys, so a scan of cold keys stores
+nothing. Eviction is CLOCK: a response that was used since the last pass gets a second chance.
+
+Invariant: ``size_bytes`` is the total size of all responses, and at most ``bytes_max``.
+"""
+
+from collections import OrderedDict
+from collections.abc import Collection, Iterable, Sequence
+
+from msgspec import Struct
+
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Key
+from kvgossip.store.base import RowChange
+
+VALUE_BYTES_MAX = 32 << 10
+"""Sending a larger value costs much more than finding it."""
+OVERHEAD_BYTES = 600
+"""About the memory of the Python objects around one response."""
+RECENT_MAX = 32_768
+"""Remembering this many keys takes 2 MB."""
+EVICTION_STEPS_MAX = 16
+"""If this many responses in a row are still in use, the new one is not stored."""
+
+
+class Cached(Struct, gc=False):
+    """A response in two parts. The front end puts between them what differs from one request to the next."""
+
+    key: Key
+    head: bytes
+    tail: bytes
+    label: tuple[str, str, int]
+    """What the request is counted as."""
+    dots: tuple[Dot, ...]
+    expires_ms: int
+    """When the response becomes wrong although its key is unchanged; 0 for never."""
+    size: int = 0
+    is_used: bool = False
+
+
+class ReadCache:
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        self.size_bytes = 0
+        self.hit_count = 0
+        """Front ends count their hits here, and set ``is_used``."""
+        self._by_request: OrderedDict[bytes, Cached] = OrderedDict()
+        self.find = self._by_request.get
+        self._requests_of: dict[Key, tuple[bytes, ...]] = {}
+        self._recent: set[int] = set()
+
+    def admit(self, keys: Sequence[Key]) -> Collection[Key]:
+        """Note that these keys have missed, and return those that are hot enough to be stored."""
+        hashes, recent = [*map(hash, keys)], self._recent
+        hot = () if recent.isdisjoint(hashes) else {key for key in keys if hash(key) in recent}
+        if len(recent) >= RECENT_MAX:
+            recent.clear()
+        recent.update(hashes)
+        return hot
+
+    def store(self, request: bytes, cached: Cached) -> None:
+        """Keep a response that was read from the committed rows in this same step, if there is room."""
+        cached.size = OVERHEAD_BYTES + len(request) + len(cached.key) + len(cached.head) + len(cached.tail)
+        if request in self._by_request:
+            self._remove(request)
+        if self.size_bytes + cached.size <= self.bytes_max or self._make_room(cached.size):
+            self._by_request[request] = cached
+            self._requests_of[cached.key] = (*self._requests_of.get(cached.key, ()), request)
+            self.size_bytes += cached.size
+
+    def invalidate(self, changes: Iterable[RowChange]) -> None:
+        requests_of = self._requests_of
+        for change in changes if requests_of else ():
+            if change.key in requests_of:
+                for request in requests_of.pop(change.key):
+                    self.size_bytes -= self._by_request.pop(request).size
+
+    def clear(self) -> None:
+        self._by_request.clear()
+        self._requests_of.clear()
+        self.size_bytes = 0
+
+    def check_invariants(self) -> None:
+        assert sum(one.size for one in self._by_request.values()) == self.size_bytes <= self.bytes_max
+        indexed = {(key, request) for key, requests in self._requests_of.items() for request in requests}
+        assert indexed == {(one.key, request) for request, one in self._by_request.items()}
+
+    def _make_room(self, size: int) -> bool:
+        chances = EVICTION_STEPS_MAX if size <= self.bytes_max else 0
+        while chances and self.size_bytes + size > self.bytes_max:
+            request, oldest = next(iter(self._by_request.items()))
+            if oldest.is_used:
+                oldest.is_used, chances = False, chances - 1
+                self._by_request.move_to_end(request)
+            else:
+                self._remove(request)
+        return self.size_bytes + size <= self.bytes_max
+
+    def _remove(self, request: bytes) -> None:
+        cached = self._by_request.pop(request)
+        self.size_bytes -= cached.size
+        if others := tuple(one for one in self._requests_of.pop(cached.key) if one != request):
+            self._requests_of[cached.key] = others

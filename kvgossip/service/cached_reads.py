@@ -1,0 +1,45 @@
+"""Which reads may be answered from the cache (``runtime/read_cache.py``), and the checks that a hit needs."""
+
+from kvgossip.model.ids import Kind
+from kvgossip.model.kv import KvEntry
+from kvgossip.model.tallies.counted import CountedEntry
+from kvgossip.node.reading.view import View
+from kvgossip.runtime.node import Node
+from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, Cached
+from kvgossip.service.caller import Caller
+
+
+def is_cacheable(node: Node, view: View) -> bool:
+    """True for the view of a ``kv`` key that stays right until the key changes or its value expires.
+
+    That is not so for a value that has expired, which returns if the clock is set back, nor for a counter
+    with a TTL, whose version depends on the time.
+    """
+    entry, value = view.entry, view.value
+    if view.key[0] != Kind.KV or not node.is_ready or node.replica.clock_correction_ms:
+        return False
+    if isinstance(entry, CountedEntry):
+        if entry.end is not None:
+            return False
+        entry = entry.plain
+    has_ttl = isinstance(entry, KvEntry) and entry.value is not None and entry.value.expires_ms
+    if has_ttl and not (value is not None and value.expires_ms):
+        return False
+    return value is None or len(value.body) <= VALUE_BYTES_MAX
+
+
+def take_hit(caller: Caller, cached: Cached) -> bool:
+    """Do what ``operations.read`` does around a read. False if the request must be answered in that way.
+
+    A caller without an account or a session may skip this for a response that does not expire: the cache of a
+    node that is not ready is empty.
+    """
+    if cached.expires_ms and cached.expires_ms <= caller.wall_ms():
+        return False
+    if caller.permit.is_limited and not caller.permit.rights.may_read(cached.key[1:]):
+        return False
+    if caller.has_session:
+        if not caller.may_enter():
+            return False
+        caller.note(cached.dots)
+    return True
