@@ -51,3 +51,10 @@ def test_the_wall_shows_whole_ticks_and_jumps_while_the_monotonic_clock_does_not
     assert clock.read(1_700 * MS) == Now(1_700, EPOCH_MS + 1_000)
     clock.wall_offset_ms -= 3_600_000
     assert clock.read(1_800 * MS) == Now(1_800, EPOCH_MS + 1_000 - 3_600_000)
+
+
+def test_time_does_not_go_back() -> None:
+    scheduler = Scheduler()
+    scheduler.run_until(10)
+    scheduler.run_until(5)
+    assert scheduler.now_us == 10

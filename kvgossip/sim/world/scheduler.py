@@ -33,10 +33,10 @@ class Scheduler:
         self.at(self.now_us + delay_us, action)
 
     def run_until(self, end_us: int) -> None:
-        """Perform every event up to ``end_us``, which is the time when this returns."""
+        """Perform every event up to ``end_us``, which is the time when this returns unless it has passed."""
         heap = self._heap
         while heap and heap[0][0] <= end_us:
             self.now_us, _, action = heapq.heappop(heap)
             self.event_count += 1
             action()
-        self.now_us = end_us
+        self.now_us = max(self.now_us, end_us)
