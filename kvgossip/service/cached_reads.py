@@ -19,7 +19,7 @@ def is_cacheable(node: Node, view: View) -> bool:
     if view.key[0] != Kind.KV or not node.is_ready or node.replica.clock_correction_ms:
         return False
     if isinstance(entry, CountedEntry):
-        if entry.end is not None:
+        if entry.end is not None and entry.end.at_ms and not all(part.is_dead for part in entry.parts):
             return False
         entry = entry.plain
     has_ttl = isinstance(entry, KvEntry) and entry.value is not None and entry.value.expires_ms
