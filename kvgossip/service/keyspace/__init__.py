@@ -1,0 +1,1 @@
+"""Strings, maps and sets under one name each, as the Redis protocol sees them."""
