@@ -12,6 +12,7 @@ Only workloads that eventual consistency can satisfy are here: this store is nei
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.ids import Key, Kind, format_id, make_key
@@ -107,19 +108,11 @@ def make_workload(name: str, node_id: str, rows: Rows) -> Workload:
     return WORKLOADS[name](node_id, rows)
 
 
-def _broadcast(node_id: str, rows: Rows) -> Workload:
-    return Elements(node_id, rows, add="broadcast", element="message", listed="messages")
-
-
-def _g_set(node_id: str, rows: Rows) -> Workload:
-    return Elements(node_id, rows, add="add", element="element", listed="value")
-
-
 WORKLOADS: dict[str, Callable[[str, Rows], Workload]] = {
-    "broadcast": _broadcast,
+    "broadcast": partial(Elements, add="broadcast", element="message", listed="messages"),
     "echo": Workload,
     "g-counter": Counter,
-    "g-set": _g_set,
+    "g-set": partial(Elements, add="add", element="element", listed="value"),
     "pn-counter": Counter,
     "unique-ids": UniqueIds,
 }

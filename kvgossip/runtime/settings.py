@@ -4,9 +4,11 @@ Every field has a default that works alone: a node on loopback, without peers, t
 values come from (flags, environment, file) is the command line's business.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from socket import gethostname
+from typing import TypeVar
 
 from kvgossip.config import FRAME_BYTES_MAX, REPAIR_BYTES_PER_S_MAX, REPAIR_BYTES_PER_S_MIN, Tuning
 from kvgossip.errors import EncodingError, LocalError
@@ -24,6 +26,9 @@ CLUSTER_NAME_CHARS_MAX = 64
 DEFAULT_CLUSTER = "kvgossip"
 SEEDS_MAX = 256
 WAIT_FOR_SEEDS_S_MAX = 86_400
+
+T = TypeVar("T")
+V = TypeVar("V")
 
 
 class SettingsError(LocalError):
@@ -124,13 +129,14 @@ class Settings:
         _check_name("node", self.node, NODE_NAME_CHARS_MAX)
         if self.cluster is not None:
             _check_name("cluster", self.cluster, CLUSTER_NAME_CHARS_MAX)
-        _endpoint("listen", self.listen)
+        listen = _parsed("listen", Endpoint.parse, self.listen)
         if len(self.seeds) > SEEDS_MAX:
             raise SettingsError(f"seeds: {len(self.seeds)} are given, at most {SEEDS_MAX} are allowed")
-        object.__setattr__(self, "seeds", tuple(map(_seed, self.seeds)))
+        with_ports = tuple(str(_parsed("seeds", Endpoint.parse_seed, seed)) for seed in self.seeds)
+        object.__setattr__(self, "seeds", with_ports)
         _check_wait(self.wait_for_seeds)
-        _endpoint("peer-listen", self.peer_place)
-        if self.listen == self.peer_place and _endpoint("listen", self.listen).port:
+        _parsed("peer-listen", Endpoint.parse, self.peer_place)
+        if self.listen == self.peer_place and listen.port:
             raise SettingsError(
                 f"listen and peer-listen are both {self.listen}: clients and peers need separate ports"
             )
@@ -139,12 +145,9 @@ class Settings:
                 _check_reachable(name, text)
         if self.zone:
             _check_name("zone", self.zone, ZONE_CHARS_MAX)
-        try:
-            check_tags(self.tags)
-        except EncodingError as error:
-            raise SettingsError(f"tag: {error}") from None
+        _parsed("tag", check_tags, self.tags)
         for origin in self.allow_origin:
-            _check_origin(origin)
+            _parsed("allow-origin", Origin.parse, origin)
         for name in self.allow_host:
             _check_host(name)
         _check_choice("peer-compression", self.peer_compression, ("auto", "always", "never"))
@@ -268,18 +271,12 @@ def _check_tuning(tuning: Tuning) -> None:
         )
 
 
-def _endpoint(setting: str, text: str) -> Endpoint:
+def _parsed(setting: str, parse: Callable[[V], T], value: V) -> T:
+    """``parse(value)``, with the name of the setting in front of its error."""
     try:
-        return Endpoint.parse(text)
-    except EndpointError as error:
+        return parse(value)
+    except (EncodingError, EndpointError, OriginError) as error:
         raise SettingsError(f"{setting}: {error}") from None
-
-
-def _check_origin(text: str) -> None:
-    try:
-        Origin.parse(text)
-    except OriginError as error:
-        raise SettingsError(f"allow-origin: {error}") from None
 
 
 def _check_host(text: str) -> None:
@@ -290,17 +287,9 @@ def _check_host(text: str) -> None:
         )
 
 
-def _seed(text: str) -> str:
-    """``text`` with its port."""
-    try:
-        return str(Endpoint.parse_seed(text))
-    except EndpointError as error:
-        raise SettingsError(f"seeds: {error}") from None
-
-
 def _check_reachable(setting: str, text: str) -> None:
     """``text`` may name a subnet: it means the address that this machine has there."""
-    endpoint = _endpoint(setting, text)
+    endpoint = _parsed(setting, Endpoint.parse, text)
     if endpoint.is_wildcard or not endpoint.port:
         raise SettingsError(f"{setting}: {text!r} is not a reachable address; give a host and a port")
 

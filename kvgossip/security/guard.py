@@ -60,7 +60,7 @@ class Guard:
     @property
     def account_count(self) -> int:
         """How many accounts are in force."""
-        return len(self._known.in_force)
+        return len(self._known.in_force.listed)
 
     @property
     def has_refused(self) -> bool:

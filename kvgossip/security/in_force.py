@@ -44,9 +44,6 @@ class AccountsInForce:
         }
         self._with_password = tuple(account.passwords for account in listed.values() if account.passwords)
 
-    def __len__(self) -> int:
-        return len(self.listed)
-
     def of_token(self, token: str, name: str | None) -> Account | None:
         """The account with this token; None if there is none, or it has another name than ``name``."""
         found = self._by_token.get(token_hash(token))

@@ -15,7 +15,6 @@ from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.tokens.seen import decode_token
 from kvgossip.node.contract.effects import Event
 from kvgossip.node.contract.status import MemberStatus
-from kvgossip.node.replica import Replica
 from kvgossip.node.watches.watch import UNKNOWN, Target
 from kvgossip.sim.experiments.lab import Lab
 from kvgossip.sim.world.checker import Checker
@@ -71,12 +70,12 @@ class Churn:
             self._replace(number)
             for node in self._running:
                 report.members_peak = max(report.members_peak, len(self._members(node)))
-                report.tombstones_peak = max(report.tombstones_peak, _of(node).retirement().waiting_count)
+                report.tombstones_peak = max(report.tombstones_peak, node.running.retirement().waiting_count)
             self._lab.cluster.check_machines()
             self._watch()
         report.is_settled = self._lab.wait(self._is_settled, SETTLE_MS_MAX, step_ms=1_000) is not None
         self._watch()
-        rows = _of(self._running[0]).scan(Key(b""), None, rows_max=replacements, bytes_max=1 << 30)
+        rows = self._running[0].running.scan(Key(b""), None, rows_max=replacements, bytes_max=1 << 30)
         report.keys = {key for key, _, _ in rows}
         return report
 
@@ -107,12 +106,12 @@ class Churn:
         return len(listed & self._report.crashed) + 1 < NODE_COUNT
 
     def _members(self, node: SimNode) -> list[MemberStatus]:
-        return _of(node).members(node.now(self._lab.scheduler.now_us))
+        return node.running.members(node.now(self._lab.scheduler.now_us))
 
     def _watch(self) -> None:
         """One long poll at the node in the middle, which is another one each time."""
         node, report = self._running[NODE_COUNT // 2], self._report
-        replica, now = _of(node), node.now(self._lab.scheduler.now_us)
+        replica, now = node.running, node.now(self._lab.scheduler.now_us)
         seen = decode_token(node.secret, self._token, replica.find_frontier) if self._token else None
         anew = UNKNOWN if self._token and seen is None else ""
         watch = replica.watch(_ALL, lambda: None, seen=seen, anew=anew, now=now)
@@ -128,9 +127,9 @@ class Churn:
         replica.end_watch(watch)
 
     def _is_settled(self) -> bool:
-        return len({_of(node).status().root for node in self._running}) == 1 and all(
+        return len({node.running.status().root for node in self._running}) == 1 and all(
             [status.state for status in self._members(node)] == ["alive"] * NODE_COUNT
-            and not _of(node).retirement().waiting_count
+            and not node.running.retirement().waiting_count
             for node in self._running
         )
 
@@ -146,8 +145,3 @@ class _EventCounter(Checker):
         self._report.events[event.name] += 1
         if event.name == "member-down":
             self._report.declared_down.add(str(event.fields["member"]))
-
-
-def _of(node: SimNode) -> Replica:
-    assert node.replica is not None
-    return node.replica

@@ -225,13 +225,12 @@ class _Round:
 
     def _read(self, node: SimNode) -> None:
         """Read all broadcasts at one node. Those that every node shows already are skipped."""
-        assert node.replica is not None
         self._read_count += 1
         now_us = self._scheduler.now_us
         for key, broadcast in self._observer.broadcasts.items():
             if len(broadcast.visible_at) == self._game.node_count:
                 continue
-            if node.replica.get(key) is None:
+            if node.running.get(key) is None:
                 if broadcast.known_us is not None:
                     broadcast.absent_us = now_us
             elif broadcast.known_us is None:
@@ -296,8 +295,7 @@ class _Round:
         )
 
     def _read_all(self, node: SimNode) -> set[Key]:
-        assert node.replica is not None
-        rows = node.replica.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
+        rows = node.running.scan(Key(b""), None, rows_max=ROWS_MAX, bytes_max=1 << 30)
         return {key for key, _, _ in rows}
 
 

@@ -4,6 +4,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import asdict
 
+from kvgossip.sim.experiments import markdown
 from kvgossip.sim.glomers import Game, Score
 
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
@@ -50,8 +51,7 @@ def as_json(scores: Sequence[Score]) -> str:
 
 
 def table(scores: Sequence[Score]) -> str:
-    rows = [_HEAD, tuple("---" for _ in _HEAD), *map(_row, scores)]
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    return markdown.table(_HEAD, [_row(score) for score in scores])
 
 
 def with_figures(page: str, scores: Sequence[Score]) -> str:

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from kvgossip.sim.members.hunting import run as run_members
 from kvgossip.sim.run import run_seed
-from kvgossip.sim.tallies.hunting import EXPERIMENTS as TALLY_EXPERIMENTS
+from kvgossip.sim.tallies import hunting as tallies
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
 SEEDS_MAX = 200
@@ -39,7 +39,10 @@ class Caught:
 def hunt(experiment: str | None, seeds: int, first: int) -> None:
     """Run seeds up to the first broken promise, in the mutant's process; print a line of JSON."""
     for seed in range(first, first + seeds):
-        violation = (run_seed(seed) if experiment is None else run_members(experiment, seed)).violation
+        if experiment in tallies.EXPERIMENTS:
+            violation = tallies.run(experiment, seed)
+        else:
+            violation = (run_seed(seed) if experiment is None else run_members(experiment, seed)).violation
         if violation is not None:
             print(json.dumps([seed, violation.promise]))
             return
@@ -61,10 +64,8 @@ def mutated_package(mutant: Mutant) -> Iterator[tuple[str, dict[str, str]]]:
 def try_mutant(mutant: Mutant, seeds: int = SEEDS_MAX) -> Caught:
     """Run a mutant until it is caught, or ``seeds`` seeds have passed. Raises ``MutantError``."""
     began_s = time.monotonic()
-    hunt_it = f"mutation import hunt; hunt({mutant.experiment!r}, {seeds}, {mutant.first_seed})"
-    if mutant.experiment in TALLY_EXPERIMENTS:
-        hunt_it = f"tallies.hunting import hunt; hunt({mutant.experiment!r}, {seeds})"
-    command = [sys.executable, "-c", f"from kvgossip.sim.{hunt_it}"]
+    call = f"hunt({mutant.experiment!r}, {seeds}, {mutant.first_seed})"
+    command = [sys.executable, "-c", f"from kvgossip.sim.mutation import hunt; {call}"]
     with mutated_package(mutant) as (directory, environment):
         try:
             done = subprocess.run(

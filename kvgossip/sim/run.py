@@ -17,7 +17,7 @@ from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.entry import Entry
-from kvgossip.model.ids import Address, Key
+from kvgossip.model.ids import Key
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.stamp import stamp_ms
@@ -69,7 +69,7 @@ from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import Fault, Injected
 from kvgossip.sim.world.history import Operation, Outcome
-from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.node import SimNode, address_of
 from kvgossip.sim.world.reads import do_reads_agree
 from kvgossip.sim.world.register import Register
 from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
@@ -208,7 +208,7 @@ class Simulation:
         self._secret = ClusterSecret.derive("simulated", b"a secret of the simulator")
         self.cluster = Cluster(self._scheduler, self._trace, self._injected, self._rng("network"))
         count = rng.choice(NODE_COUNTS)
-        self._seeds = [_address(i) for i in range(SEEDS)]
+        self._seeds = [address_of(i) for i in range(SEEDS)]
         self._tuning = _draw_tuning(rng)
         self._wall_tick_ms = rng.choice((1, 16, 1_000))
         self._layout = draw_layout(self._rng("regions"), case.nodes or count, case.zones)
@@ -278,7 +278,7 @@ class Simulation:
         name, rng = f"n{i}", self._rng(f"shape of node {i}")
         disk = self.cluster.make_disk(name, self._secret.digest_seed, self._rng(f"disk {i}"), view)
         clock = SimClock(rng.randrange(-200, 201), rng.randrange(-20, 21), self._wall_tick_ms)
-        address = _address(i)
+        address = address_of(i)
         seeds = tuple(other for other in self._seeds if other != address)
         zone = "" if self._layout is None else self._layout.zone_of(i, self._rng(f"zone of node {i}"))
         node_rng = self._rng(f"node {i}")
@@ -375,13 +375,12 @@ class Simulation:
 
     def _left_at(self, node: SimNode) -> list[str]:
         """What a node could forget. Tombstones of a time that is still to come at any clock have to wait."""
-        assert node.replica is not None
         tallies = self.cluster.ledger.disks[node.name].tallies
-        if not node.replica.retirement().waiting_count and not tallies:
+        if not node.running.retirement().waiting_count and not tallies:
             return []
         now_us = self._scheduler.now_us
         wall_ms = min(n.replica.wall_ms(n.now(now_us)) for n in self.cluster.nodes if n.replica is not None)
-        rows = node.replica.scan(Key(b""), None, rows_max=KEYS_MAX + len(tallies), bytes_max=1 << 30)
+        rows = node.running.scan(Key(b""), None, rows_max=KEYS_MAX + len(tallies), bytes_max=1 << 30)
         return [
             f"{entry} of {key!r} at {node.name}"
             for key, entry, _ in rows
@@ -489,10 +488,6 @@ class Simulation:
                 (c.crossings for c in self.cluster.checkers if isinstance(c, WritesCrossOnce)), None
             ),
         )
-
-
-def _address(number: int) -> Address:
-    return Address(f"node{number}:7701")
 
 
 def _draw_tuning(rng: Random) -> Tuning:

@@ -73,15 +73,17 @@ class Story:
         shown: Iterable[bytes] = (),
     ) -> Operation:
         """``shown``: the values that the client had been shown when it got ``context``."""
-        return self.history.invoke(
+        operation = Operation(
             node=f"n{node}",
             key=key,
             value=None if body is None else Value(body),
             context=context,
             before=before,
-            now_us=self.now_us,
+            invoked_us=self.now_us,
             shown=frozenset((value, "") for value in shown),
         )
+        self.history.invoke(operation)
+        return operation
 
     def disk(self, node: int, rows: dict[Key, Entry], *dots: Dot) -> None:
         """A batch of ``rows`` becomes durable; from now on the clock covers ``dots`` as well."""

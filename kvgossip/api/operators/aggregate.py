@@ -1,5 +1,7 @@
 """``/v1/cluster/aggregate?metric=``: a number over all nodes, as this node has estimated it."""
 
+from dataclasses import asdict
+
 from kvgossip.api.http.answer import Answer, json_answer
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
@@ -22,16 +24,4 @@ async def get(node: Node, request: Request, query: Query) -> Answer:
             " retry later"
         )
         raise ProblemError(Problem.NOT_READY, detail)
-    return json_answer(
-        {
-            "metric": found.metric,
-            "count": found.count,
-            "sum": found.sum,
-            "average": found.average,
-            "minimum": found.minimum,
-            "maximum": found.maximum,
-            "error": found.error,
-            "epoch": found.epoch,
-            "age_ms": found.age_ms,
-        }
-    )
+    return json_answer(asdict(found))

@@ -1,8 +1,9 @@
 """The JSON of a member, the same in listings, samples and events."""
 
 from kvgossip.api.http.answer import Json
+from kvgossip.model.aggregate import METRICS
 from kvgossip.model.ids import Address, format_id
-from kvgossip.model.member import Load, Member
+from kvgossip.model.member import Member
 from kvgossip.node.contract.effects import MemberEvent
 from kvgossip.node.contract.status import MemberStatus
 from kvgossip.runtime.links.transport import LinkState
@@ -66,7 +67,7 @@ def member_json(member: Member) -> dict[str, Json]:
         "tags": dict(member.tags),
         "is_fit": member.is_fit,
         "troubles": list(member.troubles),
-        "load": _load_json(member.load),
+        "load": {name: getattr(member.load, name) for name in METRICS},
         "root": f"{member.root:032x}",
         "entries": member.entries,
         "staleness_ms": member.staleness_ms,
@@ -74,14 +75,4 @@ def member_json(member: Member) -> dict[str, Json]:
         "api": member.api,
         "software": member.software,
         "wire_version": member.features,
-    }
-
-
-def _load_json(load: Load) -> Json:
-    return {
-        "keys": load.keys,
-        "writes_per_s": load.writes_per_s,
-        "cpu_permille": load.cpu_permille,
-        "memory_bytes": load.memory_bytes,
-        "disk_free_bytes": load.disk_free_bytes,
     }

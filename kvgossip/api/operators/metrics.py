@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from functools import partial
 
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -212,29 +213,27 @@ class NodeCollector(Collector):
             )
 
     def _certificates(self) -> Iterable[Metric]:
-        remaining = GaugeMetricFamily(
-            PREFIX + "certificate_remaining_seconds",
+        terms = self._node.certificate_terms()
+        remaining = [(port, ends_s - time.time()) for port, _, ends_s in terms]
+        yield _gauges(
+            "certificate_remaining_seconds",
             "Time until the port's TLS certificate expires.",
-            labels=["port"],
+            "port",
+            remaining,
         )
-        lifetime = GaugeMetricFamily(
-            PREFIX + "certificate_lifetime_seconds",
+        lifetimes = [(port, ends_s - begins_s) for port, begins_s, ends_s in terms]
+        yield _gauges(
+            "certificate_lifetime_seconds",
             "Total validity period of the port's TLS certificate.",
-            labels=["port"],
+            "port",
+            lifetimes,
         )
-        for port, begins_s, ends_s in self._node.certificate_terms():
-            remaining.add_metric([port], ends_s - time.time())
-            lifetime.add_metric([port], ends_s - begins_s)
-        yield remaining
-        yield lifetime
-        refused = GaugeMetricFamily(
-            PREFIX + "files_refused",
+        yield _gauges(
+            "files_refused",
             "1 while a changed file cannot be loaded and its previous contents stay in effect.",
-            labels=["kind"],
+            "kind",
+            self._node.refused_files().items(),
         )
-        for kind, is_refused in self._node.refused_files().items():
-            refused.add_metric([kind], int(is_refused))
-        yield refused
 
     def _seeds(self) -> Iterable[Metric]:
         has_joined = int(self._node.has_joined)
@@ -244,61 +243,45 @@ class NodeCollector(Collector):
             has_joined,
         )
         by_state = Counter(seed.answer.state for seed in self._node.seeds())
-        states = GaugeMetricFamily(
-            PREFIX + "seeds", "Seeds by the result of the last connection attempt.", labels=["state"]
-        )
-        for state in SeedState:
-            states.add_metric([state], by_state[state])
-        yield states
+        counts = [(state, by_state[state]) for state in SeedState]
+        yield _gauges("seeds", "Seeds by the result of the last connection attempt.", "state", counts)
 
     def _members(self) -> Iterable[Metric]:
         members = self._node.replica.members(self._node.now())
         by_state = Counter(member.state for member in members)
-        states = GaugeMetricFamily(
-            PREFIX + "members", "Cluster members by state, including this node.", labels=["state"]
-        )
-        for state in dict.fromkeys((*MEMBER_STATES, *sorted(by_state))):
-            states.add_metric([state], by_state[state])
-        yield states
+        counts = [(state, by_state[state]) for state in dict.fromkeys((*MEMBER_STATES, *sorted(by_state)))]
+        yield _gauges("members", "Cluster members by state, including this node.", "state", counts)
         unfit = sum(m.state in PRESENT_STATES and not m.member.is_fit for m in members)
         yield _gauge("members_unfit", "Live members that are unable to serve, including this node.", unfit)
         yield from _judged(members)
-        offsets = GaugeMetricFamily(
-            PREFIX + "peer_clock_offset_seconds",
+        offsets = [
+            (member.member.peer, offset_ms / 1_000)
+            for member in members
+            if (offset_ms := self._node.replica.clock_offset_ms(member.member.replica)) is not None
+        ]
+        yield _gauges(
+            "peer_clock_offset_seconds",
             "How far the peer's uncorrected wall clock is ahead of this node's.",
-            labels=["peer"],
+            "peer",
+            offsets,
         )
-        for member in members:
-            offset_ms = self._node.replica.clock_offset_ms(member.member.replica)
-            if offset_ms is not None:
-                offsets.add_metric([member.member.peer], offset_ms / 1_000)
-        yield offsets
-        round_trips = GaugeMetricFamily(
-            PREFIX + "peer_round_trip_seconds", "TCP round-trip time of each open link.", labels=["peer"]
+        round_trips = sorted(self._node.round_trips_s().items())
+        yield _gauges(
+            "peer_round_trip_seconds", "TCP round-trip time of each open link.", "peer", round_trips
         )
-        for peer, round_trip_s in sorted(self._node.round_trips_s().items()):
-            round_trips.add_metric([peer], round_trip_s)
-        yield round_trips
 
 
 def _judged(members: list[MemberStatus]) -> Iterable[Metric]:
     """What the failure detector has measured for the members that are alive or suspect."""
-    phis = GaugeMetricFamily(
-        PREFIX + "peer_phi",
+    present = [status for status in members if status.state in PRESENT_STATES and not status.is_self]
+    yield _gauges(
+        "peer_phi",
         "Phi accrual suspicion level; at 8, the peer's silence has a probability of 1e-8.",
-        labels=["peer"],
+        "peer",
+        [(status.member.peer, status.phi) for status in present],
     )
-    probed = GaugeMetricFamily(
-        PREFIX + "peer_probe_seconds", "Round-trip time of the last successful probe.", labels=["peer"]
-    )
-    for status in members:
-        if status.state not in PRESENT_STATES or status.is_self:
-            continue
-        phis.add_metric([status.member.peer], status.phi)
-        if status.round_trip_ms is not None:
-            probed.add_metric([status.member.peer], status.round_trip_ms / 1_000)
-    yield phis
-    yield probed
+    probed = [(s.member.peer, s.round_trip_ms / 1_000) for s in present if s.round_trip_ms is not None]
+    yield _gauges("peer_probe_seconds", "Round-trip time of the last successful probe.", "peer", probed)
 
 
 async def get(node: Node, request: Request) -> Answer:
@@ -310,12 +293,8 @@ async def get(node: Node, request: Request) -> Answer:
 
 
 def _troubles(present: Collection[str]) -> Metric:
-    family = GaugeMetricFamily(
-        PREFIX + "trouble", "1 for each health problem that the node currently has.", labels=["kind"]
-    )
-    for trouble in sorted({*TROUBLES, *present}):
-        family.add_metric([trouble], int(trouble in present))
-    return family
+    states = [(trouble, trouble in present) for trouble in sorted({*TROUBLES, *present})]
+    return _gauges("trouble", "1 for each health problem that the node currently has.", "kind", states)
 
 
 def _build_info(status: Status) -> Metric:
@@ -337,22 +316,18 @@ def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
             for direction in ("sent", "received"):
                 family.add_metric([kind, direction], counters[f"{kind}_{unit}_{direction}"])
         yield family
-    family = CounterMetricFamily(
-        f"{PREFIX}cross_zone_bytes",
+    yield _counters(
+        "cross_zone_bytes",
         "Payload bytes exchanged with peers in other zones, before compression.",
-        labels=["direction"],
+        "direction",
+        [(direction, counters[f"cross_zone_bytes_{direction}"]) for direction in ("sent", "received")],
     )
-    for direction in ("sent", "received"):
-        family.add_metric([direction], counters[f"cross_zone_bytes_{direction}"])
-    yield family
 
 
 def _writes(ended: Counter[str]) -> Metric:
     """Has every result from the start, so that the first refusal already counts as an increase."""
-    family = CounterMetricFamily(PREFIX + "writes", "Client writes by result.", labels=["result"])
-    for result in ("written", *(refusal.value for refusal in Refusal)):
-        family.add_metric([result], ended[result])
-    return family
+    results = ("written", *(refusal.value for refusal in Refusal))
+    return _counters("writes", "Client writes by result.", "result", [(one, ended[one]) for one in results])
 
 
 def _requests(ended: Counter[tuple[str, str, int]]) -> Metric:
@@ -367,16 +342,29 @@ def _requests(ended: Counter[tuple[str, str, int]]) -> Metric:
 
 
 def _accounts_refused(guard: Guard | None) -> Metric:
-    family = CounterMetricFamily(
-        PREFIX + "accounts_refused", "Requests that failed authentication, by reason.", labels=["kind"]
-    )
-    for reason in Refused:
-        family.add_metric([reason], 0 if guard is None else guard.refused[reason])
-    return family
+    counts = [(reason, 0 if guard is None else guard.refused[reason]) for reason in Refused]
+    return _counters("accounts_refused", "Requests that failed authentication, by reason.", "kind", counts)
 
 
 def _gauge(name: str, help_text: str, value: float) -> Metric:
     return GaugeMetricFamily(PREFIX + name, help_text, value=value)
+
+
+def _by_label(
+    kind: type[GaugeMetricFamily | CounterMetricFamily],
+    name: str,
+    help_text: str,
+    label: str,
+    values: Iterable[tuple[str, float]],
+) -> Metric:
+    """A metric with one label, and a series for each of its values."""
+    family = kind(PREFIX + name, help_text, labels=[label])
+    for text, value in values:
+        family.add_metric([text], value)
+    return family
+
+
+_gauges, _counters = partial(_by_label, GaugeMetricFamily), partial(_by_label, CounterMetricFamily)
 
 
 def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:

@@ -10,20 +10,17 @@ from kvgossip.api.keys import copies, counters_and_ttl, watch
 from kvgossip.api.keys.items import NAMES
 from kvgossip.api.keys.json_lines import LINES_MEDIA
 from kvgossip.api.routes.adapters import OF_READS, Data, Scope
+from kvgossip.api.routes.of_keys import HEADERS, SPREADING, VERSION, WRITTEN
 from kvgossip.api.routes.problems import OF_BODY, OF_CHANGE, OF_LIST, OF_PUT
 from kvgossip.api.routes.route import READ, WRITE, Good, Route, reading
 from kvgossip.api.session import HEADER
 from kvgossip.model.ids import Key, Kind
 from kvgossip.service.caller import Caller
 
-_VERSION = ("ETag", "Kv-Stamp", "Kv-Dot")
-_WRITTEN = (*_VERSION, "Kv-Copies", "Kv-Hint")
-_CHANGED = (*_VERSION, "Kv-Copies", "Kv-Expires")
-_HEADERS = ("If-Match", "If-None-Match", HEADER)
+_CHANGED = (*VERSION, "Kv-Copies", "Kv-Expires")
 _SPREAD = (copies.PARAMETER, max_wait.PARAMETER)
 _OF_PAGE = ("prefix", "limit", "cursor", "count")
 _OF_WATCH = tuple(name for name in watch.PARAMETERS if name != "keys")
-_SPREADING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
 
 
 async def _read(caller: Caller, request: Request, whole: Key, query: Query) -> Response:
@@ -78,8 +75,8 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
     path, name = f"/v1/{kind.name.lower()}", NAMES[kind]
     is_map = kind is Kind.MAP
     page = "Fields" if is_map else "SetMembers"
-    value = Good(200, "With `field`, the stored value of that field", (*_VERSION, "Kv-Expires"), "*/*", "")
-    there = Good(204, "The member is in the set", (*_VERSION, "Kv-Expires"))
+    value = Good(200, "With `field`, the stored value of that field", (*VERSION, "Kv-Expires"), "*/*", "")
+    there = Good(204, "The member is in the set", (*VERSION, "Kv-Expires"))
     changed = Good(200, "The number of members that were added and removed", (), schema="Changed")
     number = Good(200, "With `add`, the new value of the field on this node", _CHANGED, "text/plain", "")
     return (
@@ -91,11 +88,11 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
             Good(200, f"One page of {elements} or, with `count`, their number", ("Kv-Expires",), schema=page),
             Good(200, f"As JSON Lines, one batch line per {name}", (), LINES_MEDIA, ""),
             value if is_map else there,
-            Good(304, "The version matches `If-None-Match`", (*_VERSION, "Kv-Expires")),
+            Good(304, "The version matches `If-None-Match`", (*VERSION, "Kv-Expires")),
             Good(404, f"The requested {name} does not exist on this node"),
             problems=(*OF_LIST, Problem.BAD_KEY, Problem.BAD_PRECONDITION, Problem.PRECONDITION_FAILED),
             query=(name, *_OF_PAGE, *(("sum",) if is_map else ()), *_OF_WATCH, *OF_READS),
-            headers=_HEADERS,
+            headers=HEADERS,
         ),
         Route(
             "PUT",
@@ -104,13 +101,13 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
             WRITE,
             f"{'Set one field of' if is_map else 'Add one member to'} {what}",
             (
-                Good(201, f"The {name} was created", _WRITTEN),
-                Good(202, _SPREADING, _WRITTEN),
-                Good(204, f"The {name} already existed", _WRITTEN),
+                Good(201, f"The {name} was created", WRITTEN),
+                Good(202, SPREADING, WRITTEN),
+                Good(204, f"The {name} already existed", WRITTEN),
             ),
             (*OF_CHANGE, *OF_PUT, Problem.BAD_BODY),
             query=(name, "ttl", *_SPREAD),
-            headers=_HEADERS,
+            headers=HEADERS,
             body=("application/octet-stream", "Bytes"),
         ),
         Route(
@@ -121,7 +118,7 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
             f"{'Increment a field' if is_map else 'Add and remove members'}, or reset the TTL of {what}",
             (
                 number if is_map else changed,
-                Good(202, _SPREADING, _CHANGED),
+                Good(202, SPREADING, _CHANGED),
                 Good(204, "With only `ttl`, the TTL was reset", _CHANGED),
             ),
             (
@@ -133,7 +130,7 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
                 Problem.TOO_MANY_CHANGES,
             ),
             query=((name, "add") if is_map else ()) + ("ttl", *_SPREAD),
-            headers=(*_HEADERS, *((counters_and_ttl.IDEMPOTENCY_HEADER,) if is_map else ())),
+            headers=(*HEADERS, *((counters_and_ttl.IDEMPOTENCY_HEADER,) if is_map else ())),
         ),
         Route(
             "DELETE",
@@ -149,12 +146,12 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
                     (),
                     schema="Deleted",
                 ),
-                Good(202, _SPREADING, _WRITTEN),
-                Good(204, f"The requested {name} was removed, or did not exist", _WRITTEN),
+                Good(202, SPREADING, WRITTEN),
+                Good(204, f"The requested {name} was removed, or did not exist", WRITTEN),
             ),
             OF_CHANGE,
             query=(name, *_SPREAD),
-            headers=_HEADERS,
+            headers=HEADERS,
         ),
         *reading(
             path,

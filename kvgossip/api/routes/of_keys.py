@@ -21,19 +21,19 @@ from kvgossip.api.routes.route import ANY_ACCOUNT, READ, WRITE, Good, Route, rea
 from kvgossip.api.session import HEADER
 from kvgossip.model.ids import Kind
 
-_VERSION = ("ETag", "Kv-Stamp", "Kv-Dot")
-_CONTEXT = (*_VERSION, "Kv-Context")
-_CHANGED = (*_VERSION, "Kv-Expires", "Kv-Copies")
-_WRITTEN, _MV_WRITTEN = (*_VERSION, "Kv-Copies", "Kv-Hint"), (*_CONTEXT, "Kv-Copies", "Kv-Hint")
+VERSION = ("ETag", "Kv-Stamp", "Kv-Dot")
+_CONTEXT = (*VERSION, "Kv-Context")
+_CHANGED = (*VERSION, "Kv-Expires", "Kv-Copies")
+WRITTEN, _MV_WRITTEN = (*VERSION, "Kv-Copies", "Kv-Hint"), (*_CONTEXT, "Kv-Copies", "Kv-Hint")
 _SHOWN_MV = (*_CONTEXT, "Kv-Expires")
 
 _CONDITIONS = ("If-Match", "If-None-Match")
-_HEADERS, _MV_HEADERS = (*_CONDITIONS, HEADER), (*_CONDITIONS, "Kv-Context", HEADER)
+HEADERS, _MV_HEADERS = (*_CONDITIONS, HEADER), (*_CONDITIONS, "Kv-Context", HEADER)
 _OF_READ = (*watch.PARAMETERS, *OF_READS)
 _OF_PUT = ("ttl", copies.PARAMETER, max_wait.PARAMETER)
 _OF_DELETE = (copies.PARAMETER, max_wait.PARAMETER)
 
-_SPREAD = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
+SPREADING = "The write is stored on this node, but has not yet reached as many nodes as `copies` requires"
 _WATCHED = Good(
     200, "With `watch`, a stream of the current values and subsequent changes", (), LINES_MEDIA, ""
 )
@@ -95,17 +95,17 @@ OF_KEYS: tuple[Route, ...] = (
         Data(kv.get, Scope.KEY, Kind.KV),
         READ,
         "Read or watch a last-write-wins key",
-        Good(200, "The stored value", (*_VERSION, "Kv-Expires"), "*/*", ""),
+        Good(200, "The stored value", (*VERSION, "Kv-Expires"), "*/*", ""),
         _WATCHED,
-        Good(304, "The version matches `If-None-Match`", (*_VERSION, "Kv-Expires")),
+        Good(304, "The version matches `If-None-Match`", (*VERSION, "Kv-Expires")),
         Good(
             404,
             "The key has no value on this node. `Kv-Deleted` is set if it was deleted",
-            (*_VERSION, "Kv-Deleted"),
+            (*VERSION, "Kv-Deleted"),
         ),
         problems=OF_READ,
         query=_OF_READ,
-        headers=_HEADERS,
+        headers=HEADERS,
     ),
     Route(
         "PUT",
@@ -114,13 +114,13 @@ OF_KEYS: tuple[Route, ...] = (
         WRITE,
         "Write a last-write-wins key",
         (
-            Good(201, "The key was created", _WRITTEN),
-            Good(202, _SPREAD, _WRITTEN),
-            Good(204, "The value was replaced", _WRITTEN),
+            Good(201, "The key was created", WRITTEN),
+            Good(202, SPREADING, WRITTEN),
+            Good(204, "The value was replaced", WRITTEN),
         ),
         (*OF_WRITE, *OF_PUT),
         query=_OF_PUT,
-        headers=_HEADERS,
+        headers=HEADERS,
         body=_VALUE,
     ),
     Route(
@@ -129,10 +129,10 @@ OF_KEYS: tuple[Route, ...] = (
         Data(kv.delete, Scope.KEY, Kind.KV),
         WRITE,
         "Delete a last-write-wins key",
-        (Good(202, _SPREAD, _WRITTEN), Good(204, "The key was deleted, or did not exist", _WRITTEN)),
+        (Good(202, SPREADING, WRITTEN), Good(204, "The key was deleted, or did not exist", WRITTEN)),
         OF_WRITE,
         query=_OF_DELETE,
-        headers=_HEADERS,
+        headers=HEADERS,
     ),
     Route(
         "POST",
@@ -142,12 +142,12 @@ OF_KEYS: tuple[Route, ...] = (
         "Increment a counter, or reset the TTL of a key",
         (
             Good(200, "With `add`, the new value of the counter on this node", _CHANGED, "text/plain", ""),
-            Good(202, _SPREAD, _CHANGED),
+            Good(202, SPREADING, _CHANGED),
             Good(204, "With only `ttl`, the TTL was reset and the value is unchanged", _CHANGED),
         ),
         (*OF_CHANGE, *OF_BODY, Problem.BAD_TTL, Problem.NOT_FOUND, Problem.METHOD_NOT_ALLOWED),
         query=("add", *_OF_PUT),
-        headers=(*_HEADERS, counters_and_ttl.IDEMPOTENCY_HEADER),
+        headers=(*HEADERS, counters_and_ttl.IDEMPOTENCY_HEADER),
     ),
     *reading(
         "/v1/mv/{key}",
@@ -182,7 +182,7 @@ OF_KEYS: tuple[Route, ...] = (
         "Write a multi-value key",
         (
             Good(201, "The key was created", _MV_WRITTEN),
-            Good(202, _SPREAD, _MV_WRITTEN),
+            Good(202, SPREADING, _MV_WRITTEN),
             Good(204, "The key already had a value", _MV_WRITTEN),
         ),
         (*OF_MV_WRITE, *OF_PUT),
@@ -196,7 +196,7 @@ OF_KEYS: tuple[Route, ...] = (
         Data(mv.delete, Scope.KEY, Kind.MV),
         WRITE,
         "Delete the values of a multi-value key that the context covers, or without one, all on this node",
-        (Good(202, _SPREAD, _MV_WRITTEN), Good(204, "The values were deleted", _MV_WRITTEN)),
+        (Good(202, SPREADING, _MV_WRITTEN), Good(204, "The values were deleted", _MV_WRITTEN)),
         OF_MV_WRITE,
         query=_OF_DELETE,
         headers=_MV_HEADERS,

@@ -1,6 +1,5 @@
 """The routes of the pages for people with a browser. They hold nothing, so everybody may have them."""
 
-from kvgossip.api.http.problem import Problem
 from kvgossip.api.pages import pages
 from kvgossip.api.routes.adapters import Handler, plain
 from kvgossip.api.routes.route import NOBODY_ASKS, Good, Route, reading
@@ -8,10 +7,10 @@ from kvgossip.api.routes.route import NOBODY_ASKS, Good, Route, reading
 _HEADERS = ("ETag", "Referrer-Policy")
 
 
-def _page(path: str, handler: Handler, summary: str, problems: tuple[Problem, ...] = ()) -> tuple[Route, ...]:
+def _page(path: str, handler: Handler, summary: str) -> tuple[Route, ...]:
     shown = Good(200, "The HTML page", _HEADERS, "text/html", "")
     same = Good(304, "The cached page is still current", _HEADERS)
-    return reading(path, plain(handler), NOBODY_ASKS, summary, shown, same, problems=problems)
+    return reading(path, plain(handler), NOBODY_ASKS, summary, shown, same)
 
 
 OF_PAGES: tuple[Route, ...] = (

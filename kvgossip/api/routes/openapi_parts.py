@@ -73,25 +73,25 @@ def _query(name: str, description: str, schema: Json) -> Json:
     return {"name": name, "in": "query", "description": description, "schema": schema}
 
 
+def _in_path(name: str, description: str, schema: Json) -> Json:
+    return {"name": name, "in": "path", "required": True, "description": description, "schema": schema}
+
+
 def _request_header(name: str, description: str) -> Json:
     return {"name": name, "in": "header", "description": description, "schema": _STRING}
 
 
 PARAMETERS: Mapping[str, Json] = {
-    "key": {
-        "name": "key",
-        "in": "path",
-        "required": True,
-        "description": f"1 to {KEY_BYTES_MAX} bytes of UTF-8, percent-encoded. A '/' need not be encoded",
-        "schema": {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
-    },
-    "node": {
-        "name": "node",
-        "in": "path",
-        "required": True,
-        "description": "The name or replica ID of a node or, for a join, its peer address as host:port",
-        "schema": {"type": "string", "minLength": 1, "maxLength": NODE_NAME_CHARS_MAX},
-    },
+    "key": _in_path(
+        "key",
+        f"1 to {KEY_BYTES_MAX} bytes of UTF-8, percent-encoded. A '/' need not be encoded",
+        {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
+    ),
+    "node": _in_path(
+        "node",
+        "The name or replica ID of a node or, for a join, its peer address as host:port",
+        {"type": "string", "minLength": 1, "maxLength": NODE_NAME_CHARS_MAX},
+    ),
     "watch": _query("watch", "Stream the current values and subsequent changes", _FLAG),
     "wait": _query(
         "wait",
@@ -106,13 +106,11 @@ PARAMETERS: Mapping[str, Json] = {
         {"type": "number", "exclusiveMinimum": 0, "maximum": TTL_S_MAX},
     ),
     "add": _query("add", "The amount of the increment, which may be negative", {"type": "integer"}),
-    "name": {
-        "name": "name",
-        "in": "path",
-        "required": True,
-        "description": "The name of the set or map, percent-encoded. A '/' need not be encoded",
-        "schema": {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX, "pattern": "^[^\\u0000]+$"},
-    },
+    "name": _in_path(
+        "name",
+        "The name of the set or map, percent-encoded. A '/' need not be encoded",
+        {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX, "pattern": "^[^\\u0000]+$"},
+    ),
     "member": _query("member", "Select one member of the set", _STRING),
     "field": _query("field", "Select one field of the map", _STRING),
     "sum": _query("sum", "Return only the sum and the number of the integer fields", _FLAG),
@@ -187,13 +185,11 @@ PARAMETERS: Mapping[str, Json] = {
         "Select only keys of this data type; `kv` includes counters",
         {"type": "string", "enum": list(KINDS)},
     ),
-    "dot": {
-        "name": "dot",
-        "in": "path",
-        "required": True,
-        "description": "The ID of a write, from the Kv-Dot header",
-        "schema": {"type": "string", "pattern": "^[0-9a-f]{16}-[1-9][0-9]{0,18}$"},
-    },
+    "dot": _in_path(
+        "dot",
+        "The ID of a write, from the Kv-Dot header",
+        {"type": "string", "pattern": "^[0-9a-f]{16}-[1-9][0-9]{0,18}$"},
+    ),
     "Accept": _request_header(
         "Accept", "`application/json` for an array of siblings, or `multipart/mixed` for one part per sibling"
     ),

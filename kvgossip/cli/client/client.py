@@ -37,7 +37,7 @@ class Client:
         """Raises ``CommandError`` if no answer comes."""
         return self._ask(Request(method, target, body, headers))
 
-    def expect(self, method: str, target: str) -> dict[str, object]:
+    def expect(self, method: str, target: str) -> dict[str, Any]:
         """The JSON of a 200. Raises ``CommandError``."""
         return self.request(method, target).check(200).json()
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.cluster import member_cells as cells
-from kvgossip.cli.cluster.joined import seeds_of, why_alone
+from kvgossip.cli.cluster.joined import why_alone
 from kvgossip.cli.cluster.retirement import lasting
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, positive_count, timeout_s
 from kvgossip.cli.terminal.duration import duration
@@ -74,7 +74,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         ) from None
     waited_s = time.monotonic() - started_s
     members = checked["members"]
-    assert isinstance(members, list)
     code = ExitCode.OK if checked["converged"] else ExitCode.UNHEALTHY
     if arguments.output == "json":
         print_json({**checked, "waited_ms": round(waited_s * 1_000)} if arguments.wait else checked)
@@ -85,12 +84,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print(f"waited {waited_s:.1f} s", file=sys.stdout if arguments.output == "table" else sys.stderr)
     if arguments.output == "table":
         alone_because, refused_because = why_alone(checked), checked["refused_because"]
-        if len(members) == 1 and not seeds_of(checked):
+        if len(members) == 1 and not checked["seeds"]:
             advice = "to form a cluster, run `kvgossip invite`, or start it with --seeds"
             print(f"this node is alone; {advice}", file=sys.stderr)
-        retirement = checked["retirement"]
-        assert isinstance(retirement, dict)
-        for line in lasting(retirement):
+        for line in lasting(checked["retirement"]):
             print(escape(line))
         print(escape(alone_because) if alone_because else verdict(members, arguments.member_count))
         for member in members:
@@ -118,7 +115,7 @@ def _table_row(member: dict[str, Any]) -> tuple[str, ...]:
     return name, state, health, str(member["entries"]), member["root"]
 
 
-def _ask(client: "Client", wait_s: float, member_count: int | None) -> dict[str, object]:
+def _ask(client: "Client", wait_s: float, member_count: int | None) -> dict[str, Any]:
     """The first answer of a cluster that has converged, or the last one within ``wait_s``.
 
     A cluster whose size differs from ``member_count`` has not converged, whatever the node says.
@@ -132,9 +129,7 @@ def _ask(client: "Client", wait_s: float, member_count: int | None) -> dict[str,
             if is_last or error.code not in _MAY_PASS:
                 raise
         else:
-            members = checked["members"]
-            assert isinstance(members, list)
-            if member_count not in (None, len(members)):
+            if member_count not in (None, len(checked["members"])):
                 checked = {**checked, "converged": False}
             if is_last or checked["converged"]:
                 return checked

@@ -1,12 +1,11 @@
 """``kvgossip forget``: make all nodes forget members that will not come back."""
 
 import argparse
-import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from kvgossip.cli.cluster.member_cells import members_of
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.output import escape, note
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
@@ -55,7 +54,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 def _forget_all_down(client: "Client") -> None:
     """Forget them one by one, which nodes of every release understand."""
-    members = members_of(client.expect("GET", "/v1/cluster/members"))
+    members = client.expect("GET", "/v1/cluster/members")["members"]
     down = [member for member in members if member["state"] == "down"]
     if not down:
         print("no member is down")
@@ -67,32 +66,20 @@ def _forget_all_down(client: "Client") -> None:
             raise reply.refusal()
     suspects = [str(member["name"]) for member in members if member["state"] == "suspect"]
     if suspects:
-        _warn(
-            f"not forgotten, because only suspect: {', '.join(suspects)}; run this again once they are down"
-        )
+        note(f"not forgotten, because only suspect: {', '.join(suspects)}; run this again once they are down")
 
 
 def _warn_of_namesakes(client: "Client", name: str) -> None:
     """The operator may have meant a member of this name that is not down yet."""
     reply = client.request("GET", "/v1/cluster/members")
-    for member in members_of(reply.json()) if reply.status == 200 else ():
+    for member in reply.json()["members"] if reply.status == 200 else ():
         if member["name"] == name:
-            _warn(
+            note(
                 f"another node named {name} is {member['state']} and remains a member (replica"
                 f" {member['replica']})"
             )
 
 
-def _warn(text: str) -> None:
-    from kvgossip.cli.terminal.output import escape
-
-    print(f"kvgossip: {escape(text)}", file=sys.stderr)
-
-
-def _print_forgotten(answer: dict[str, object]) -> None:
-    from kvgossip.cli.terminal.output import escape
-
-    forgotten = answer["forgotten"]
-    assert isinstance(forgotten, list)
-    for member in forgotten:
+def _print_forgotten(answer: dict[str, Any]) -> None:
+    for member in answer["forgotten"]:
         print(f"forgotten: {escape(member['name'])}, replica {member['replica']}")

@@ -96,7 +96,6 @@ def _others_of(arguments: argparse.Namespace) -> list[str]:
     from kvgossip.cli.client.client import Client
 
     listed = Client(arguments.url).expect("GET", "/v1/cluster/members")["members"]
-    assert isinstance(listed, list)
     return [str(member["name"]) for member in listed if not member["is_self"] and member["state"] != "left"]
 
 

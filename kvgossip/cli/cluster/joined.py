@@ -1,6 +1,6 @@
 """What a node says of its seeds, for every command that shows it."""
 
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from kvgossip.errors import by_reason
 
@@ -8,18 +8,12 @@ Seed: TypeAlias = dict[str, str]
 """As ``/v1/status`` has it."""
 
 
-def seeds_of(answer: dict[str, object]) -> list[Seed]:
-    seeds = answer["seeds"]
-    assert isinstance(seeds, list)
-    return seeds
-
-
 def said(seed: Seed) -> str:
     """The last answer of a seed."""
     return f"{seed['state']}: {seed['reason']}" if seed["reason"] else seed["state"]
 
 
-def why_alone(answer: dict[str, object], *, lists_seeds: bool = True) -> str | None:
+def why_alone(answer: dict[str, Any], *, lists_seeds: bool = True) -> str | None:
     """Why the node belongs to no cluster although it has seeds, or knows members; None if it does.
 
     Without ``lists_seeds``, the state of each seed is left out: the caller has shown it already.
@@ -34,7 +28,7 @@ def why_alone(answer: dict[str, object], *, lists_seeds: bool = True) -> str | N
         return summary
     others = (
         (seed["seed"], f"{seed['state']} ({seed['reason']})" if seed["reason"] else seed["state"])
-        for seed in seeds_of(answer)
+        for seed in answer["seeds"]
         if seed["state"] != "itself"
     )
     return f"{summary}: {by_reason(others, between=' ')}"

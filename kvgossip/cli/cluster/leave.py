@@ -1,7 +1,6 @@
 """``kvgossip leave``: make a node leave the cluster in order, and end its process."""
 
 import argparse
-import sys
 
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -25,7 +24,7 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.output import escape
+    from kvgossip.cli.terminal.output import escape, note
 
     reply = Client(arguments.url).request("POST", "/v1/cluster/leave").check(202)
     answer = reply.json()
@@ -39,8 +38,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         )
     print(f"{name} is leaving")
     if answer.get("is_last"):
-        print(
-            f"kvgossip: {name} is the last node, so it could not hand its data over: keep its data directory",
-            file=sys.stderr,
-        )
+        note(f"{name} is the last node, so it could not hand its data over: keep its data directory")
     return ExitCode.OK

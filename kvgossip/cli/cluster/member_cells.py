@@ -1,20 +1,14 @@
 """The cells of a table of members, for every command that prints one."""
 
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from kvgossip.cli.terminal.duration import duration
 
-Member: TypeAlias = dict[str, object]
+Member: TypeAlias = dict[str, Any]
 """As ``/v1/cluster/members`` has it."""
 
 
 CANNOT_SERVE = "cannot serve: "
-
-
-def members_of(answer: dict[str, object]) -> list[Member]:
-    members = answer["members"]
-    assert isinstance(members, list)
-    return members
 
 
 def health(member: Member) -> str:
@@ -24,7 +18,6 @@ def health(member: Member) -> str:
     if member["state"] not in ("alive", "suspect"):
         return "–"
     troubles = member["troubles"]
-    assert isinstance(troubles, list)
     return f"{CANNOT_SERVE}{', '.join(troubles)}" if troubles else "ok"
 
 
@@ -77,6 +70,4 @@ def link(member: Member) -> str:
 
 
 def tags(member: Member) -> str:
-    found = member["tags"]
-    assert isinstance(found, dict)
-    return ",".join(f"{key}={value}" for key, value in found.items())
+    return ",".join(f"{key}={value}" for key, value in member["tags"].items())

@@ -2,7 +2,7 @@
 
 import argparse
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from kvgossip.cli.cluster import member_cells as cells
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
@@ -61,11 +61,11 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK
 
 
-def _ask(client: "Client") -> dict[str, object]:
+def _ask(client: "Client") -> dict[str, Any]:
     return client.expect("GET", "/v1/cluster/members")
 
 
-def _again_and_again(client: "Client") -> Iterator[dict[str, object]]:
+def _again_and_again(client: "Client") -> Iterator[dict[str, Any]]:
     """Never ends by itself."""
     from time import sleep
 
@@ -93,7 +93,7 @@ def _print_changes(client: "Client", arguments: argparse.Namespace) -> None:
     for answer in _again_and_again(client):
         steady = [
             {name: value for name, value in member.items() if name not in _MEASURED}
-            for member in cells.members_of(answer)
+            for member in answer["members"]
         ]
         if steady != last:
             if last and arguments.output != "json":
@@ -103,7 +103,7 @@ def _print_changes(client: "Client", arguments: argparse.Namespace) -> None:
             sys.stdout.flush()
 
 
-def _print(arguments: argparse.Namespace, answer: dict[str, object]) -> None:
+def _print(arguments: argparse.Namespace, answer: dict[str, Any]) -> None:
     from kvgossip.cli.terminal.output import print_json, print_rows
 
     if arguments.output == "json":
@@ -113,9 +113,9 @@ def _print(arguments: argparse.Namespace, answer: dict[str, object]) -> None:
         print_rows(arguments.output, *_table(answer, is_wide=is_wide))
 
 
-def _table(answer: dict[str, object], *, is_wide: bool) -> tuple[Row, list[Row]]:
+def _table(answer: dict[str, Any], *, is_wide: bool) -> tuple[Row, list[Row]]:
     """The header and the rows."""
-    members = cells.members_of(answer)
+    members = answer["members"]
     if is_wide:
         return WIDE_HEADER, [_wide_row(member) for member in members]
     return HEADER, [_row(member) for member in members]
@@ -134,7 +134,6 @@ def _row(member: cells.Member) -> Row:
 
 def _wide_row(member: cells.Member) -> Row:
     load = member["load"]
-    assert isinstance(load, dict)
     return (
         str(member["name"]),
         str(member["state"]),

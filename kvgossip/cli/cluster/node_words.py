@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
-from kvgossip.cli.cluster.joined import Seed, seeds_of
+from kvgossip.cli.cluster.joined import Seed
 from kvgossip.cli.cluster.lag import describe_lag
 from kvgossip.cli.cluster.retirement import lines
 
@@ -50,7 +50,7 @@ def describe(status: Status, key_count: int) -> Iterator[tuple[str, str]]:
         yield "links", f"not encrypted with {', '.join(elsewhere)}"
     if bbr_refused_because := status.get("bbr_refused_because"):
         yield "congestion", f"slow links do not use BBR, because {bbr_refused_because}"
-    yield from _seeds(seeds_of(status))
+    yield from _seeds(status["seeds"])
 
 
 def _seeds(seeds: list[Seed]) -> Iterator[tuple[str, str]]:

@@ -26,7 +26,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.terminal.output import print_json, print_rows
 
     answer = Client(arguments.url).expect("GET", "/v1/cluster/members")
-    others = [member for member in cells.members_of(answer) if not member["is_self"]]
+    others = [member for member in answer["members"] if not member["is_self"]]
     if arguments.output == "json":
         names = ("name", "replica", "peer", "zone", "state", "round_trip_ms", "link_round_trip_ms")
         print_json({"members": [{name: member[name] for name in names} for member in others]})

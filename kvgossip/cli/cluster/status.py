@@ -2,10 +2,9 @@
 
 import argparse
 import json
-import sys
 from typing import TYPE_CHECKING, Any
 
-from kvgossip.cli.cluster.joined import said, seeds_of, why_alone
+from kvgossip.cli.cluster.joined import said, why_alone
 from kvgossip.cli.cluster.retirement import lines
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -43,7 +42,7 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.cluster.node_words import describe
-    from kvgossip.cli.terminal.output import escape, print_json, print_rows
+    from kvgossip.cli.terminal.output import note, print_json, print_rows
 
     client = Client(arguments.url)
     try:
@@ -53,7 +52,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             raise
         return _judge_as_anybody(arguments)
     troubles = status["troubles"]
-    assert isinstance(troubles, list)
     takes_writes = status["read_only_because"] is None and "disk-full" not in troubles
     is_whole = arguments.local or status.get("incomplete_because") is None
     is_healthy = status["is_ready"] and takes_writes and is_whole
@@ -67,7 +65,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             rows = [(f"{name}:", _NONE.get(value, value)) for name, value in rows]
         print_rows(arguments.output, (), rows)
     if alone_because is not None:
-        print(f"kvgossip: {escape(alone_because)}", file=sys.stderr)
+        note(alone_because)
     return ExitCode.OK if is_healthy and alone_because is None else ExitCode.UNHEALTHY
 
 
@@ -104,7 +102,7 @@ def _judge_as_anybody(arguments: argparse.Namespace) -> ExitCode:
 
 def _rows(status: dict[str, Any]) -> list[tuple[str, str]]:
     """One row for each value, with the clock and the counters last."""
-    seeds = {f"seed {seed['seed']}": said(seed) for seed in seeds_of(status)}
+    seeds = {f"seed {seed['seed']}": said(seed) for seed in status["seeds"]}
     status.pop("seeds")
     status["deleted"] = "; ".join(lines(status.pop("retirement")))
     clock, counters = status.pop("clock"), status.pop("counters")

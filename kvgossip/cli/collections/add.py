@@ -3,9 +3,8 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_amount, add_url, header_text
-from kvgossip.cli.keys.writing import ttl_text
+from kvgossip.cli.keys.writing import add_ttl, after_write
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import is_interactive
 
 
 def add_command(commands: Commands) -> None:
@@ -22,12 +21,7 @@ def add_command(commands: Commands) -> None:
     )
     parser.add_argument("key", metavar="KEY", help="the key of the counter")
     add_amount(parser)
-    parser.add_argument(
-        "--ttl",
-        type=ttl_text,
-        metavar="DURATION",
-        help="the TTL of the counter, applied only if this increment creates it",
-    )
+    add_ttl(parser, "the TTL of the counter, applied only if this increment creates it")
     parser.add_argument(
         "--name",
         type=header_text,
@@ -45,8 +39,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     target = key_target("kv", arguments.key, add=str(arguments.amount), ttl=arguments.ttl)
     headers = {"Idempotency-Key": arguments.name} if arguments.name else {}
     print(Client(arguments.url).request("POST", target, headers=headers).check(200).body.decode().strip())
-    if is_interactive():
-        from kvgossip.cli.keys.hints import note_namesakes
-
-        note_namesakes(arguments.url, arguments.key, "kv")
+    after_write(arguments, arguments.key, "kv")
     return ExitCode.OK

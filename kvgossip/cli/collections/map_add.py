@@ -3,8 +3,8 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_amount, add_url
+from kvgossip.cli.keys.writing import after_write
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import is_interactive
 
 
 def add_command(commands: Commands) -> None:
@@ -27,8 +27,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     target = key_target("map", arguments.map, field=arguments.field, add=str(arguments.amount))
     print(Client(arguments.url).request("POST", target).check(200).body.decode().strip())
-    if is_interactive():
-        from kvgossip.cli.keys.hints import note_namesakes
-
-        note_namesakes(arguments.url, arguments.map, "map")
+    after_write(arguments, arguments.map, "map")
     return ExitCode.OK

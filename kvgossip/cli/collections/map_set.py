@@ -3,9 +3,8 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url, header_text
-from kvgossip.cli.keys.writing import ttl_text
+from kvgossip.cli.keys.writing import add_ttl, after_write
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import is_interactive
 
 
 def add_command(commands: Commands) -> None:
@@ -18,12 +17,7 @@ def add_command(commands: Commands) -> None:
     parser.add_argument("name", metavar="MAP", help="the name of the map")
     parser.add_argument("field", metavar="FIELD", help="the field to set")
     parser.add_argument("text", metavar="TEXT", help="the value")
-    parser.add_argument(
-        "--ttl",
-        type=ttl_text,
-        metavar="DURATION",
-        help="expire the field after this time, such as 90s, 15m, 1h30m or 7d",
-    )
+    add_ttl(parser, "expire the field after this time, such as 90s, 15m, 1h30m or 7d")
     parser.add_argument("--type", type=header_text, help="the content type, such as application/json")
     add_url(parser)
     parser.set_defaults(run=run)
@@ -38,8 +32,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         given = given._replace(content_type=arguments.type)
     target = key_target("map", arguments.name, field=arguments.field, ttl=arguments.ttl)
     Client(arguments.url).request("PUT", target, body=given.body, headers=given.headers).check(201, 204)
-    if is_interactive():
-        from kvgossip.cli.keys.hints import note_namesakes
-
-        note_namesakes(arguments.url, arguments.name, "map")
+    after_write(arguments, arguments.name, "map")
     return ExitCode.OK

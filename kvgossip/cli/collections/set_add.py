@@ -3,9 +3,8 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.keys.writing import ttl_text
+from kvgossip.cli.keys.writing import add_ttl, after_write
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import is_interactive
 
 
 def add_command(commands: Commands) -> None:
@@ -17,12 +16,7 @@ def add_command(commands: Commands) -> None:
     )
     parser.add_argument("name", metavar="SET", help="the name of the set")
     parser.add_argument("members", metavar="MEMBER", nargs="+", help="the members to add")
-    parser.add_argument(
-        "--ttl",
-        type=ttl_text,
-        metavar="DURATION",
-        help="expire these members after this time, such as 90s, 15m, 1h30m or 7d",
-    )
+    add_ttl(parser, "expire these members after this time, such as 90s, 15m, 1h30m or 7d")
     add_url(parser)
     parser.set_defaults(run=run)
 
@@ -38,8 +32,5 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         targets = (key_target("set", arguments.name, member=one, ttl=arguments.ttl) for one in members)
         count = sum(client.request("PUT", one, body=b"").check(201, 204).status == 201 for one in targets)
     print(f"added {count:,}")
-    if is_interactive():
-        from kvgossip.cli.keys.hints import note_namesakes
-
-        note_namesakes(arguments.url, arguments.name, "set")
+    after_write(arguments, arguments.name, "set")
     return ExitCode.OK

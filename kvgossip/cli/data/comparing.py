@@ -23,7 +23,7 @@ from kvgossip.cli.data.compared_sides import NOTHING, ExportSide, Look, NodeSide
 from kvgossip.cli.files.input_file import opened, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import Listing
+from kvgossip.cli.terminal.output import Listing, note
 from kvgossip.cli.terminal.plural import counted
 from kvgossip.model.ids import Key, Kind, kind_of
 
@@ -65,10 +65,7 @@ def compare(
         file=sys.stderr,
     )
     if work.moving_count:
-        print(
-            f"kvgossip: {counted(work.moving_count, 'key')} kept changing and could not be compared",
-            file=sys.stderr,
-        )
+        note(f"{counted(work.moving_count, 'key')} kept changing and could not be compared")
     return ExitCode.CONFLICT if work.differ_count else ExitCode.OK
 
 

@@ -22,7 +22,7 @@ from kvgossip.cli.data.value_lines import check_lines, read_values
 from kvgossip.cli.files.input_file import opened, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.output import Listing, tell_who_types
+from kvgossip.cli.terminal.output import Listing, note, tell_who_types
 from kvgossip.cli.terminal.plural import counted
 from kvgossip.model.ids import Key, Kind, kind_of
 
@@ -117,10 +117,7 @@ class _Import:
         siblings = "keep" if key in self.begun else self.siblings
         if has_others and siblings is None:
             self.open_count += 1
-            print(
-                f"kvgossip: {shown_name(key)} has other values on the node",
-                file=sys.stderr,
-            )
+            note(f"{shown_name(key)} has other values on the node")
             return None
         if is_mv and not self.is_in_order:
             self.begun.add(key)

@@ -19,6 +19,7 @@ from shlex import quote
 
 from kvgossip.cli.files.saved import checked_rows, moment, opened_backup, warn_if_partial
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.output import confirm
 from kvgossip.cli.terminal.plural import counted
 from kvgossip.errors import BackupError, EncodingError, StoreError
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
@@ -54,7 +55,8 @@ def restore_into(name: str, path: Path, *, new_cluster: str | None, asks: bool) 
         else:
             records = _continue_cluster(reader, members)
             _announce(name, path, about.cluster, list(members.values()))
-            if asks and sys.stdin.isatty() and sys.stderr.isatty() and not _is_confirmed():
+            is_asked = asks and sys.stdin.isatty() and sys.stderr.isatty()
+            if is_asked and not confirm("Restore as a member of this cluster?"):
                 print("kvgossip: nothing was restored", file=sys.stderr)
                 return ExitCode.FAILURE
         try:
@@ -99,11 +101,6 @@ def _announce(name: str, path: Path, cluster: str, members: list[MemberRow]) -> 
         f" --new-cluster {quote(f'{cluster}-copy')}",
         file=sys.stderr,
     )
-
-
-def _is_confirmed() -> bool:
-    print("Restore as a member of this cluster? [y/N] ", end="", file=sys.stderr, flush=True)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 # -- the records of the node

@@ -36,7 +36,7 @@ def type_of_file(name: str, body: bytes) -> str | None:
     start, dot, ending = last.rpartition(".")
     is_text = (ending in _TEXTS if dot else last in _TEXT_FILES) or start.startswith(".env")
     found = PLAIN if is_text else _OTHERS.get(dot + ending) or _known_to_python().get(dot + ending)
-    return f"{PLAIN}; charset=utf-8" if found == PLAIN and _is_utf_8(body) else found
+    return f"{PLAIN}; charset=utf-8" if found == PLAIN and is_utf_8(body) else found
 
 
 @cache
@@ -45,7 +45,7 @@ def _known_to_python() -> dict[str, str]:
     return MimeTypes().types_map[True]
 
 
-def _is_utf_8(body: bytes) -> bool:
+def is_utf_8(body: bytes) -> bool:
     try:
         body.decode()
     except UnicodeDecodeError:

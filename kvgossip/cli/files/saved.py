@@ -1,6 +1,5 @@
 """Reading a backup from a file or stdin, for the commands that take one."""
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -9,7 +8,7 @@ from typing import IO
 
 from kvgossip.cli.files.input_file import opened
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.terminal.output import escape
+from kvgossip.cli.terminal.output import note
 from kvgossip.errors import BackupError, EncodingError
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.entry import Entry
@@ -126,7 +125,7 @@ def why_partial(about: About) -> str:
 
 def warn_if_partial(about: About) -> None:
     if about.partial_because:
-        print(f"kvgossip: {escape(why_partial(about))}", file=sys.stderr)
+        note(why_partial(about))
 
 
 def moment(about: About) -> str:

@@ -10,6 +10,7 @@ from types import FrameType
 from typing import IO
 
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.store.rocks.swap import sync_directory
 
 
 @contextmanager
@@ -40,7 +41,7 @@ def written_whole(name: str) -> Iterator[IO[bytes]]:
                 file.flush()
                 os.fsync(file.fileno())
             part.rename(path)
-            _sync_folder(path.parent)
+            sync_directory(path.parent)
         finally:
             with suppress(FileNotFoundError):
                 part.unlink()
@@ -54,11 +55,3 @@ def written_whole(name: str) -> Iterator[IO[bytes]]:
 def _stop(number: int, frame: FrameType | None) -> None:
     """End by an exception, so that no part of a backup is left behind."""
     raise SystemExit(128 + number)
-
-
-def _sync_folder(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

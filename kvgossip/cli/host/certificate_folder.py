@@ -5,13 +5,12 @@ certificates anew for the keys that are there, and puts each in its place at onc
 """
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from shlex import quote
-from typing import NamedTuple
-
-from cryptography.x509 import Certificate
+from typing import NamedTuple, TypeVar
 
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.security.line_ends import replace_lone_cr
@@ -29,6 +28,7 @@ from kvgossip.security.make_certificates import (
     names_in,
 )
 
+T = TypeVar("T")
 AUTHORITY = "ca"
 _OWNER_ALONE, _EVERYBODY = 0o600, 0o644
 
@@ -70,8 +70,8 @@ def renew(folder: Path, nodes: list[Wanted], now: datetime) -> None:
         raise CommandError(
             f"{folder} has no node certificate: create one with kvgossip certs {quote(str(folder))} n1"
         )
-    found = {wanted: names_in(_certificate(folder, wanted.name)) for wanted in nodes}
-    keys = {wanted: _existing_key(folder, wanted.name) for wanted in nodes}
+    found = {wanted: names_in(_load(folder / f"{wanted.name}.pem", load_certificate)) for wanted in nodes}
+    keys = {wanted: _load(folder / f"{wanted.name}.key", load_key) for wanted in nodes}
     authority = _existing_authority(folder)
     if authority.certificate.not_valid_after_utc < now + NODE_LIFE:
         authority = authority.renewed(now)
@@ -115,7 +115,7 @@ def _is_made(folder: Path, wanted: Wanted) -> bool:
     """Raises ``CommandError`` if there is a certificate, but without a name that is wanted now."""
     if not (folder / f"{wanted.name}.pem").exists():
         return False
-    missing = set(_names(wanted)) - set(names_in(_certificate(folder, wanted.name)))
+    missing = set(_names(wanted)) - set(names_in(_load(folder / f"{wanted.name}.pem", load_certificate)))
     if missing:
         raise CommandError(
             f"{folder / wanted.name}.pem already exists, but lacks the name {min(missing)}: --renew reissues"
@@ -143,10 +143,9 @@ def _existing_authority(folder: Path) -> Authority:
         raise CommandError(f"{folder / AUTHORITY}.pem and .key cannot be used for signing: {error}") from None
 
 
-def _certificate(folder: Path, name: str) -> Certificate:
-    path = folder / f"{name}.pem"
+def _load(path: Path, load: Callable[[bytes], T]) -> T:
     try:
-        return load_certificate(_read(path))
+        return load(_read(path))
     except NotMadeError as error:
         raise CommandError(f"{path}: {error}") from None
 
@@ -155,18 +154,10 @@ def _key(folder: Path, name: str) -> Key:
     """The one in ``folder``, which a run that was interrupted may have left, or a new one."""
     path = folder / f"{name}.key"
     if path.exists():
-        return _existing_key(folder, name)
+        return _load(path, load_key)
     made = make_key()
     _write(path, key_file(made), _OWNER_ALONE)
     return made
-
-
-def _existing_key(folder: Path, name: str) -> Key:
-    path = folder / f"{name}.key"
-    try:
-        return load_key(_read(path))
-    except NotMadeError as error:
-        raise CommandError(f"{path}: {error}") from None
 
 
 def _read(path: Path) -> bytes:

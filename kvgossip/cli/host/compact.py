@@ -32,7 +32,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     client = Client(arguments.url)
     begun = client.request("POST", "/v1/compact").check(202)
     number, busy_s = begun.json()["number"], time.monotonic()
-    assert isinstance(number, int)
     while time.monotonic() < busy_s + IDLE_S_MAX:
         state = client.expect("GET", "/v1/compact")
         match state["last"]:

@@ -11,7 +11,7 @@ from kvgossip.cli.flags.arguments import Commands, add_context, add_format, add_
 from kvgossip.cli.flags.prefixed import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix, explain_pattern
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.names import escape_fully, print_names
-from kvgossip.cli.terminal.output import is_interactive, note
+from kvgossip.cli.terminal.output import confirm, is_interactive, note
 from kvgossip.cli.terminal.plural import counted
 
 
@@ -117,8 +117,9 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
         after_listing(arguments, prefix, is_empty=not count, verb="deleted by this command")
         return ExitCode.OK
     count = client.call(listings.count(kind, raw(prefix)))
-    if count and sys.stdin.isatty() and not arguments.yes:
-        _ask(count, prefix)
+    question = f"delete {counted(count, 'key')} under the prefix {escape_fully(prefix)}?"
+    if count and sys.stdin.isatty() and not arguments.yes and not confirm(question):
+        raise CommandError("nothing was deleted")
     nodes = arguments.url.waiting(arguments.url.timeout_s + count / KEYS_PER_S_MIN)
     answer = Client(nodes).expect("DELETE", prefix_target(kind, raw(prefix)))
     deleted, kept = (int(str(answer[field])) for field in ("deleted", "kept"))
@@ -130,15 +131,3 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
 
         note_other_types(arguments.url, prefix, kind, "deleted by this command")
     return ExitCode.OK
-
-
-def _ask(count: int, prefix: str) -> None:
-    """Raise ``CommandError`` unless the person at the terminal agrees."""
-    print(
-        f"delete {counted(count, 'key')} under the prefix {escape_fully(prefix)}? [y/N] ",
-        end="",
-        file=sys.stderr,
-    )
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise CommandError("nothing was deleted")

@@ -69,6 +69,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _read(arguments: argparse.Namespace) -> tuple["TypedValue", dict[str, str]]:
     """The value now, and the headers of a write that replaces nothing else. Raises ``CommandError``."""
     from kvgossip.cli.client.client import Client, key_target
+    from kvgossip.cli.files.content_type import is_utf_8
     from kvgossip.cli.keys.values import TypedValue, from_text
 
     reply = Client(arguments.url).request("GET", key_target(key_kind(arguments), arguments.key))
@@ -81,7 +82,7 @@ def _read(arguments: argparse.Namespace) -> tuple["TypedValue", dict[str, str]]:
             ExitCode.CONFLICT,
         )
     reply.check(200)
-    if not _is_text(reply.body):
+    if b"\0" in reply.body or not is_utf_8(reply.body):
         raise CommandError(
             "the value is not UTF-8 text; save it with `kvgossip get`, and store it with `kvgossip put`"
         )
@@ -140,13 +141,6 @@ def _text_of(edited: bytes, old: bytes) -> bytes:
     if old.endswith(b"\n") or not edited.endswith(b"\n"):
         return edited
     return edited.removesuffix(b"\n" if old.endswith(b"\r") else b"\r\n").removesuffix(b"\n")
-
-
-def _is_text(body: bytes) -> bool:
-    try:
-        return "\0" not in body.decode()
-    except UnicodeDecodeError:
-        return False
 
 
 def _file_name(key: str, content_type: str) -> str:

@@ -38,9 +38,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         return ExitCode.OK
     rows = []
     for write in writes:
-        members = write["members"]
-        assert isinstance(members, list)
-        for member in members:
+        for member in write["members"]:
             answer = _ANSWERS[member["has_it"]]
             rows.append((str(write["dot"]), member["name"], member["zone"] or "–", member["state"], answer))
     print_rows(arguments.output, HEADER, rows)

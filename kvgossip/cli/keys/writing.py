@@ -1,4 +1,4 @@
-"""What ``put``, ``set`` and ``edit`` have in common: the flags of a write, and the write."""
+"""What the commands that write have in common: the flags of a write, and the write."""
 
 import argparse
 import sys
@@ -23,14 +23,13 @@ if TYPE_CHECKING:
 COPIES_WAIT_S = 5
 
 
+def add_ttl(parser: argparse.ArgumentParser, text: str) -> None:
+    parser.add_argument("--ttl", type=ttl_text, metavar="DURATION", help=text)
+
+
 def add_write_flags(parser: argparse.ArgumentParser) -> None:
     """The flags of a write to one key."""
-    parser.add_argument(
-        "--ttl",
-        type=ttl_text,
-        metavar="DURATION",
-        help="expire the value after this time, such as 90s, 15m, 1h30m or 7d",
-    )
+    add_ttl(parser, "expire the value after this time, such as 90s, 15m, 1h30m or 7d")
     parser.add_argument("--type", type=header_text, help="the content type, such as application/json")
     parser.add_argument(
         "--copies",
@@ -70,14 +69,20 @@ def run_write(arguments: argparse.Namespace, given: "TypedValue") -> ExitCode:
     reply = write(arguments, given, headers, ttl=arguments.ttl, copies=arguments.copies)
     if reply.context is not None:
         print(reply.context)
-    if reply.status != 204 and is_interactive():  # 204: the key existed already
-        from kvgossip.cli.keys.hints import note_namesakes
-
-        note_namesakes(arguments.url, arguments.key, key_kind(arguments))
+    if reply.status != 204:  # 204: the key existed already
+        after_write(arguments, arguments.key, key_kind(arguments))
     if reply.status == 202:
         print(_describe_spread(arguments.copies, reply.headers.get("Kv-Copies", "1/1")), file=sys.stderr)
         return ExitCode.SPREADING
     return ExitCode.OK
+
+
+def after_write(arguments: argparse.Namespace, name: str, kind: str) -> None:
+    """On a terminal, mention the other types that use the name that was written."""
+    if is_interactive():
+        from kvgossip.cli.keys.hints import note_namesakes
+
+        note_namesakes(arguments.url, name, kind)
 
 
 def write(

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands
+from kvgossip.cli.simulator.jobs import add_jobs
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
@@ -41,9 +42,7 @@ def add_actions(actions: Commands) -> None:
         help="measure how fast one update reaches N nodes, and how many it misses",
         epilog="example: kvgossip sim spread --nodes 10,100,1000,10000 --fanout 2",
     )
-    spread.add_argument(
-        "--nodes", type=_sizes, default=_sizes(NODES), metavar="N,N", help=f"cluster sizes (default: {NODES})"
-    )
+    _add_nodes(spread, NODES)
     spread.add_argument(
         "--fanout",
         type=int,
@@ -59,14 +58,8 @@ def add_actions(actions: Commands) -> None:
     _add_common(spread, run_spread)
     for name, (nodes, what) in OF_NODES.items():
         parser = actions.add_parser(name, help=what, epilog=f"example: kvgossip sim {name} --nodes {nodes}")
-        parser.add_argument(
-            "--nodes",
-            type=_sizes,
-            default=_sizes(nodes),
-            metavar="N,N",
-            help=f"cluster sizes (default: {nodes})",
-        )
-        _add_common(parser, partial(run_of_nodes, name))
+        _add_nodes(parser, nodes)
+        _add_common(parser, partial(run_sweep, name, "nodes"))
     crossings = actions.add_parser(
         "crossings",
         help="count how many copies of an entry cross between zones",
@@ -79,7 +72,7 @@ def add_actions(actions: Commands) -> None:
         metavar="N,N",
         help="the numbers of zones, each of three nodes (default: 2,3)",
     )
-    _add_common(crossings, run_crossings, seeds_default="5")
+    _add_common(crossings, partial(run_sweep, "crossings", "zones"), seeds_default="5")
     demers = actions.add_parser(
         "demers",
         help="reproduce tables 1 to 3 of Demers et al. (1987) with kvgossip's gossip code",
@@ -126,21 +119,15 @@ def run_spread(arguments: argparse.Namespace) -> ExitCode:
     return _conduct(arguments, "spread", name, command, lambda pool: sweep.sweep(spread.run, tasks, pool))
 
 
-def run_of_nodes(name: str, arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.sim.experiments import detect, loss, partition, sweep
+def run_sweep(name: str, flag: str, arguments: argparse.Namespace) -> ExitCode:
+    """Run an experiment once for each size that ``flag`` lists."""
+    from kvgossip.sim.experiments import crossings, detect, loss, partition, sweep
 
-    module = {"partition": partition, "loss": loss, "detect": detect}[name]
-    tasks = module.tasks(arguments.nodes, arguments.seeds or module.SEEDS)
-    command = f"kvgossip sim {name} --nodes {','.join(map(str, arguments.nodes))}"
-    return _conduct(arguments, name, name, command, lambda pool: sweep.sweep(module.run, tasks, pool))
-
-
-def run_crossings(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.sim.experiments import crossings, sweep
-
-    tasks = crossings.tasks(arguments.zones, arguments.seeds or crossings.SEEDS)
-    command = f"kvgossip sim crossings --zones {','.join(map(str, arguments.zones))}"
-    return _conduct(arguments, "crossings", "crossings", command, partial(sweep.sweep, crossings.run, tasks))
+    module = {"partition": partition, "loss": loss, "detect": detect, "crossings": crossings}[name]
+    sizes = getattr(arguments, flag)
+    tasks = module.tasks(sizes, arguments.seeds or module.SEEDS)
+    command = f"kvgossip sim {name} --{flag} {','.join(map(str, sizes))}"
+    return _conduct(arguments, name, name, command, partial(sweep.sweep, module.run, tasks))
 
 
 def run_demers(arguments: argparse.Namespace) -> ExitCode:
@@ -183,11 +170,14 @@ def _add_common(
         metavar="N",
         help=f"the number of seeds per setting (default: {seeds_default})",
     )
-    parser.add_argument(
-        "-j", "--jobs", type=int, default=1, metavar="N", help="the number of worker processes (default: 1)"
-    )
+    add_jobs(parser)
     _add_folder(parser)
     parser.set_defaults(run=run)
+
+
+def _add_nodes(parser: argparse.ArgumentParser, default: str) -> None:
+    text = f"cluster sizes (default: {default})"
+    parser.add_argument("--nodes", type=_sizes, default=_sizes(default), metavar="N,N", help=text)
 
 
 def _add_folder(parser: argparse.ArgumentParser) -> None:

@@ -3,6 +3,7 @@
 import argparse
 from typing import Any
 
+from kvgossip.cli.simulator.jobs import add_jobs, add_seed_count
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 PAGE, FIGURES = "docs/simulation/glomers.md", "docs/simulation/glomers.json"
@@ -17,17 +18,13 @@ def add_action(actions: Any) -> None:
     parser.add_argument(
         "setting", nargs="?", default="mail", metavar="SETTING", help="the gossip strategy (default: mail)"
     )
-    parser.add_argument(
-        "--seeds", type=int, default=1, metavar="N", help="the number of seeds to run (default: 1)"
-    )
+    add_seed_count(parser, 1)
     parser.add_argument(
         "--partitions",
         action="store_true",
         help="simulate 40 s with two network partitions, instead of 20 s with none",
     )
-    parser.add_argument(
-        "-j", "--jobs", type=int, default=1, metavar="N", help="the number of worker processes (default: 1)"
-    )
+    add_jobs(parser)
     parser.add_argument(
         "--report",
         action="store_true",

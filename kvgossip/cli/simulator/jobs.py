@@ -1,7 +1,7 @@
-"""``-j``, ``--scheduler`` and ``--mutant``: where the seeds of ``kvgossip sim`` run, and on what code."""
+"""The arguments that the actions of ``kvgossip sim`` share: which seeds run, where, and on what code."""
 
 import argparse
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -12,21 +12,43 @@ if TYPE_CHECKING:
     from concurrent.futures import Executor
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def add_jobs(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "-j", "--jobs", type=int, default=1, metavar="N", help="the number of worker processes (default: 1)"
     )
+
+
+def add_seed_count(parser: argparse.ArgumentParser, default: int) -> None:
+    text = f"the number of seeds to run (default: {default})"
+    parser.add_argument("--seeds", type=int, default=default, metavar="N", help=text)
+
+
+def add_arguments(parser: argparse.ArgumentParser, *, seed_count: int) -> None:
+    """Add the flags of an action that checks a range of seeds."""
+    add_seed_count(parser, seed_count)
+    parser.add_argument("--first", type=int, default=0, metavar="S", help="the first seed (default: 0)")
+    add_jobs(parser)
     parser.add_argument(
         "--scheduler",
         metavar="ADDRESS",
         help="run on the Dask cluster with this scheduler, such as tcp://host:port",
     )
-
-
-def add_mutant(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--mutant", metavar="NAME", help="run on a copy of the code with the known bug NAME injected"
     )
+
+
+def add_experiment(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "experiment", nargs="?", metavar="EXPERIMENT", help="the experiment to run (default: all)"
+    )
+
+
+def chosen_experiments(arguments: argparse.Namespace, known: Collection[str]) -> list[str]:
+    """The experiment that the arguments name, or else all. Raises ``CommandError`` for an unknown one."""
+    if arguments.experiment and arguments.experiment not in known:
+        raise CommandError(f"unknown experiment {arguments.experiment}; choose from {', '.join(known)}")
+    return [arguments.experiment] if arguments.experiment else list(known)
 
 
 @contextmanager
@@ -41,8 +63,11 @@ def open_executor(arguments: argparse.Namespace) -> "Iterator[Executor]":
         raise CommandError(str(error), ExitCode.UNREACHABLE) from None
 
 
-def run_mutated(mutant: str, words: Sequence[str]) -> ExitCode:
-    """Run ``kvgossip sim`` with ``words`` on a copy of the package that has the fault of this mutant."""
+def run_mutated(arguments: argparse.Namespace, *flags: str) -> ExitCode:
+    """Run the same action on a copy of the package that has the bug of ``--mutant``.
+
+    It gets the same experiment, seeds and jobs, and the values of these further ``flags``.
+    """
     import subprocess
     import sys
 
@@ -50,9 +75,18 @@ def run_mutated(mutant: str, words: Sequence[str]) -> ExitCode:
     from kvgossip.sim.mutation import mutated_package
     from kvgossip.sim.world.mutant import MutantError
 
-    command = [sys.executable, "-m", "kvgossip", "sim", *words]
+    command = [sys.executable, "-m", "kvgossip", *arguments.path]
+    command += filter(None, [getattr(arguments, "experiment", None)])
+    for name in ("first", "seeds", "jobs", *flags):
+        value = getattr(arguments, name)
+        if isinstance(value, bool):
+            command += [f"--{name}"] * value
+        elif isinstance(value, tuple):
+            command += [f"--{name}", ",".join(map(str, value)) or "none"]
+        elif value is not None:
+            command += [f"--{name}", str(value)]
     try:
-        with mutated_package(find_mutant(mutant)) as (directory, environment):
+        with mutated_package(find_mutant(arguments.mutant)) as (directory, environment):
             given = {name: text for name, text in environment.items() if not name.startswith(PREFIX)}
             return ExitCode(subprocess.run(command, env=given, cwd=directory).returncode)
     except MutantError as error:

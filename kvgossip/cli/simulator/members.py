@@ -16,9 +16,7 @@ def add_action(actions: Any) -> None:
         help="simulate only the membership protocol; exits with code 1 on a violation",
         epilog="example: kvgossip sim members crash --nodes 100 --seeds 20 -j 2",
     )
-    parser.add_argument(
-        "experiment", nargs="?", metavar="EXPERIMENT", help="the experiment to run (default: all)"
-    )
+    sim_jobs.add_experiment(parser)
     parser.add_argument("--nodes", type=int, metavar="N", help="the number of nodes")
     parser.add_argument("--seconds", type=int, metavar="N", help="the duration in simulated seconds")
     parser.add_argument(
@@ -27,12 +25,7 @@ def add_action(actions: Any) -> None:
         metavar="N",
         help="the percentage of frames lost, or of nodes restarted per minute",
     )
-    parser.add_argument(
-        "--seeds", type=int, default=5, metavar="N", help="the number of seeds to run (default: 5)"
-    )
-    parser.add_argument("--first", type=int, default=0, metavar="S", help="the first seed (default: 0)")
-    sim_jobs.add_arguments(parser)
-    sim_jobs.add_mutant(parser)
+    sim_jobs.add_arguments(parser, seed_count=5)
     parser.add_argument(
         "--report",
         action="store_true",
@@ -49,14 +42,12 @@ def run_members(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.sim.members.plan import line, run_plan, write
 
     if arguments.mutant is not None:
-        return sim_jobs.run_mutated(arguments.mutant, _words_of_members(arguments))
+        return sim_jobs.run_mutated(arguments, *SIZES)
     if arguments.report:
         with sim_jobs.open_executor(arguments) as pool:
             write(run_plan(pool, partial(print, flush=True)), Path())
         return ExitCode.OK
-    names = [arguments.experiment] if arguments.experiment else list(EXPERIMENTS)
-    if names[0] not in EXPERIMENTS:
-        raise CommandError(f"unknown experiment {names[0]}; choose from {', '.join(EXPERIMENTS)}")
+    names = sim_jobs.chosen_experiments(arguments, EXPERIMENTS)
     seeds = range(arguments.first, arguments.first + arguments.seeds)
     sizes = {name: getattr(arguments, name) for name in SIZES if getattr(arguments, name) is not None}
     is_broken = False
@@ -75,12 +66,3 @@ def run_members(arguments: argparse.Namespace) -> ExitCode:
                     given = "".join(f" --{size} {value}" for size, value in sizes.items())
                     print(f"  again: kvgossip sim members {name}{given} --first {outcome.seed} --seeds 1")
     return ExitCode.FAILURE if is_broken else ExitCode.OK
-
-
-def _words_of_members(arguments: argparse.Namespace) -> list[str]:
-    """The same command without ``--mutant``."""
-    words = ["members", *([arguments.experiment] if arguments.experiment else [])]
-    for name in (*SIZES, "seeds", "first"):
-        value = getattr(arguments, name)
-        words += [] if value is None else [f"--{name}", str(value)]
-    return [*words, "-j", str(arguments.jobs)]

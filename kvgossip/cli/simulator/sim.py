@@ -46,11 +46,7 @@ def add_command(commands: Commands) -> None:
         help="run seeds and check every guarantee; exits with code 1 on a violation",
         epilog="example: kvgossip sim check --seeds 100 -j 2",
     )
-    check.add_argument(
-        "--seeds", type=int, default=25, metavar="N", help="the number of seeds to run (default: 25)"
-    )
-    check.add_argument("--first", type=int, default=0, metavar="S", help="the first seed (default: 0)")
-    sim_jobs.add_arguments(check)
+    sim_jobs.add_arguments(check, seed_count=25)
     check.add_argument(
         "--windows",
         type=_numbers,
@@ -61,7 +57,6 @@ def add_command(commands: Commands) -> None:
         "--clients", type=_numbers, metavar="N,N", help="run only these clients of each seed, by number"
     )
     check.add_argument("--writes", type=int, metavar="N", help="the number of writes per client")
-    sim_jobs.add_mutant(check)
     check.add_argument(
         "--report", action="store_true", help=f"write the totals to {REPORT} and {RESULTS} during the run"
     )
@@ -82,9 +77,7 @@ def add_command(commands: Commands) -> None:
         help="inject known bugs one at a time, and report which checker catches each",
         epilog="example: kvgossip sim mutants -j 2",
     )
-    mutants.add_argument(
-        "-j", "--jobs", type=int, default=1, metavar="N", help="the number of worker processes (default: 1)"
-    )
+    sim_jobs.add_jobs(mutants)
     mutants.add_argument(
         "--out",
         type=Path,
@@ -98,7 +91,7 @@ def add_command(commands: Commands) -> None:
 
 def run_check(arguments: argparse.Namespace) -> ExitCode:
     if arguments.mutant is not None:
-        return sim_jobs.run_mutated(arguments.mutant, _words_of_check(arguments))
+        return sim_jobs.run_mutated(arguments, "trace", "writes", "windows", "clients")
     from kvgossip.sim.totals import Totals
 
     totals, took_s, commits = Totals(), 0.0, dict[str, None]()
@@ -241,21 +234,6 @@ def _explain(report: "Report") -> None:
 
 def _numbers(text: str) -> tuple[int, ...]:
     return () if text == "none" else tuple(map(int, text.split(",")))
-
-
-def _words_of_check(arguments: argparse.Namespace) -> list[str]:
-    """The same command without ``--mutant``."""
-    words = ["check", "--first", str(arguments.first), "--seeds", str(arguments.seeds)]
-    words += ["-j", str(arguments.jobs)]
-    if arguments.trace:
-        words.append("--trace")
-    if arguments.writes is not None:
-        words += ["--writes", str(arguments.writes)]
-    for name in ("windows", "clients"):
-        numbers = getattr(arguments, name)
-        if numbers is not None:
-            words += [f"--{name}", ",".join(map(str, numbers)) or "none"]
-    return words
 
 
 def _line(report: "Report") -> str:

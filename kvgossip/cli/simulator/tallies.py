@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from kvgossip.cli.simulator import jobs as sim_jobs
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.exit_code import ExitCode
 
 
 def add_action(actions: Any) -> None:
@@ -14,15 +14,8 @@ def add_action(actions: Any) -> None:
         help="simulate counters, sets and maps; exits with code 1 on a violation",
         epilog="example: kvgossip sim tallies one_server --seeds 200 -j 2",
     )
-    parser.add_argument(
-        "experiment", nargs="?", metavar="EXPERIMENT", help="the experiment to run (default: all)"
-    )
-    parser.add_argument(
-        "--seeds", type=int, default=20, metavar="N", help="the number of seeds to run (default: 20)"
-    )
-    parser.add_argument("--first", type=int, default=0, metavar="S", help="the first seed (default: 0)")
-    sim_jobs.add_arguments(parser)
-    sim_jobs.add_mutant(parser)
+    sim_jobs.add_experiment(parser)
+    sim_jobs.add_arguments(parser, seed_count=20)
     parser.set_defaults(run=run_tallies)
 
 
@@ -30,12 +23,8 @@ def run_tallies(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.sim.tallies.hunting import EXPERIMENTS, run
 
     if arguments.mutant is not None:
-        words = ["tallies", *([arguments.experiment] if arguments.experiment else [])]
-        words += ["--seeds", str(arguments.seeds), "--first", str(arguments.first), "-j", str(arguments.jobs)]
-        return sim_jobs.run_mutated(arguments.mutant, words)
-    names = [arguments.experiment] if arguments.experiment else list(EXPERIMENTS)
-    if names[0] not in EXPERIMENTS:
-        raise CommandError(f"unknown experiment {names[0]}; choose from {', '.join(EXPERIMENTS)}")
+        return sim_jobs.run_mutated(arguments)
+    names = sim_jobs.chosen_experiments(arguments, EXPERIMENTS)
     seeds, is_broken = range(arguments.first, arguments.first + arguments.seeds), False
     with sim_jobs.open_executor(arguments) as pool:
         for name in names:

@@ -106,6 +106,12 @@ def tell_who_types(what: str) -> None:
         print(f"type {what}, then press Ctrl-D on an empty line", file=sys.stderr)
 
 
+def confirm(question: str) -> bool:
+    """Ask the person at the terminal a question. Only a yes counts."""
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
 def write_value(body: bytes) -> None:
     """Write a value unchanged to a file or a pipe, and with escapes to a terminal."""
     if sys.stdout.isatty():

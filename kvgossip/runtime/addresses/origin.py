@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from typing import NamedTuple
 
 from kvgossip.errors import LocalError
-from kvgossip.runtime.addresses.endpoint import PORT_MAX
+from kvgossip.runtime.addresses.endpoint import PORT_MAX, Endpoint
 
 _HOST = re.compile(r"(?:\[([0-9A-Fa-f:.]{2,45})\]|([0-9A-Za-z._-]{1,254}))(?::([0-9]{0,5}))?")
 _ORIGIN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]{0,63})://([^/?#]*)(.*)", re.DOTALL)
@@ -50,13 +50,7 @@ class Host(NamedTuple):
     @property
     def is_fixed(self) -> bool:
         """True for an IP address and ``localhost``: nobody can make them point elsewhere."""
-        if self.name == "localhost":
-            return True
-        try:
-            ip_address(self.name)
-        except ValueError:
-            return False
-        return True
+        return self.name == "localhost" or Endpoint(self.name, 0).is_numeric
 
 
 class Origin(NamedTuple):

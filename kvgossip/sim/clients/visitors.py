@@ -118,9 +118,8 @@ class Visitors:
             self._pause(visitor)
             return
         node, key = rng.choice(nodes), visitor.only or rng.choice(self._keys)
-        assert node.replica is not None
         session = decode_session(self._secret, visitor.token) if visitor.token else Session()
-        if not session.is_held(node.replica.clock, node.replica.frontier):
+        if not session.is_held(node.running.clock, node.running.frontier):
             if rng.random() < REFRESHES:
                 self._cluster.feed(node, lambda replica, now: replica.refresh(now))
             visitor.refusal_count += 1
@@ -129,7 +128,7 @@ class Visitors:
             self._pause(visitor)
             return
         visitor.refusal_count = 0
-        if self._is_foreign(visitor.frontier, node.replica):
+        if self._is_foreign(visitor.frontier, node.running):
             visitor.begin_anew()
             session = Session()
         try:
@@ -149,12 +148,11 @@ class Visitors:
         return self._cluster.agreed_in[replica.frontier.name] != self._cluster.agreed_in[frontier.name]
 
     def _read(self, visitor: _Visitor, session: Session, node: SimNode, key: Key) -> View:
-        assert node.replica is not None
         view = self._cluster.requests.read(node, key)
         entry = None if view.entry is None else as_register(view.entry)
         before, wrote = visitor.read.get(key), visitor.wrote.get(key)
         client = f"{visitor.name}, session {visitor.session_count},"
-        visit = Visit(client, key, entry, before, wrote, node.replica.frontier)
+        visit = Visit(client, key, entry, before, wrote, node.running.frontier)
         for checker in self._cluster.checkers:
             checker.on_visited(visit)
         visitor.read[key] = entry

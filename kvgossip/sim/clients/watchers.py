@@ -151,7 +151,6 @@ class Watchers:
 
     def _read(self, watcher: _Watcher, node: SimNode, *, steps_max: int) -> None:
         assert watcher.watch is not None
-        assert node.replica is not None
         now = node.now(self._cluster.scheduler.now_us)
         watcher.must_read = False
         for _ in range(steps_max):
@@ -162,15 +161,15 @@ class Watchers:
                 return
             if step is None:
                 if watcher.rng.random() < COMPARES:
-                    self._compare(watcher, node.replica)
+                    self._compare(watcher, node.running)
                 return
             last = "" if step.anew else watcher.token
-            tokens, token = step.tokens(self._secret, node.replica.frontier, last, node.replica.checkpoints)
+            tokens, token = step.tokens(self._secret, node.running.frontier, last, node.running.checkpoints)
             if step.changes and not watcher.stays and watcher.rng.random() < BREAKS:
                 count = watcher.rng.randrange(1, len(step.changes) + 1)
                 step, token = step._replace(changes=step.changes[:count], is_present=False), tokens[count - 1]
                 watcher.is_cut = True
-            self._take(watcher, step, node.replica.wall_ms(now))
+            self._take(watcher, step, node.running.wall_ms(now))
             watcher.token = token
             if watcher.is_cut:
                 return

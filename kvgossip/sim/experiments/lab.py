@@ -15,7 +15,7 @@ from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Injected
 from kvgossip.sim.world.network import Line, links_between
-from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.node import SimNode, address_of
 from kvgossip.sim.world.scheduler import MS, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
 
@@ -49,7 +49,7 @@ class Lab:
         self.network = self.cluster.network
         self.network.line = line
         for number in range(node_count):
-            seeds = [_address(other) for other in range(SEED_COUNT) if other != number]
+            seeds = [address_of(other) for other in range(SEED_COUNT) if other != number]
             self.add_node(number, seeds, zones[number] if zones else "")
         self.nodes = self.cluster.nodes
         for node in self.nodes:
@@ -76,8 +76,7 @@ class Lab:
         return key
 
     def holds(self, node: SimNode, key: Key) -> bool:
-        assert node.replica is not None
-        return node.replica.get(key) is not None
+        return node.running.get(key) is not None
 
     def all_alive(self) -> bool:
         """True if every node holds all nodes alive."""
@@ -104,7 +103,15 @@ class Lab:
         disk = self.cluster.make_disk(name, self._secret.digest_seed, self._make_rng(f"disk {number}"))
         rng = self._make_rng(f"node {number}")
         node = SimNode(
-            name, _address(number), tuple(seeds), self._tuning, self._secret, SimClock(), disk, rng, zone=zone
+            name,
+            address_of(number),
+            tuple(seeds),
+            self._tuning,
+            self._secret,
+            SimClock(),
+            disk,
+            rng,
+            zone=zone,
         )
         self.cluster.add(node)
         return node
@@ -113,7 +120,3 @@ class Lab:
 
     def _make_rng(self, purpose: str) -> Random:
         return Random(f"lab {self._seed} {purpose}")
-
-
-def _address(number: int) -> Address:
-    return Address(f"node{number}:7701")

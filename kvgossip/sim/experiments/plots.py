@@ -31,6 +31,10 @@ def draw(result: Result, path: Path) -> None:
     figure = Figure(figsize=(width * count, height), layout="constrained")
     axes = figure.subplots(1, count, squeeze=False)[0]
     draw_panels(result, axes)
+    for panel in axes:
+        if panel.get_legend() is None:  # a bar chart places its own, and has no grid
+            panel.legend(fontsize=8)
+            panel.grid(alpha=0.3)
     figure.savefig(path, dpi=100, metadata={"Software": None})
 
 
@@ -56,8 +60,6 @@ def _draw_lacking(axes: "Axes", rows: Sequence[Row], title: str) -> None:
         ylabel="fraction of nodes without the update",
         yscale="log",
     )
-    axes.legend(fontsize=8)
-    axes.grid(alpha=0.3)
 
 
 def _draw_rounds(axes: "Axes", rows: Sequence[Row], fanout: int) -> None:
@@ -83,8 +85,6 @@ def _draw_rounds(axes: "Axes", rows: Sequence[Row], fanout: int) -> None:
     axes.set(
         title=f"rounds at fan-out {fanout}", xlabel="nodes", ylabel="rounds", xscale="log", ylim=(0, None)
     )
-    axes.legend(fontsize=8)
-    axes.grid(alpha=0.3)
 
 
 def draw_whole(result: Result, axes: "Sequence[Axes]") -> None:
@@ -128,8 +128,6 @@ def draw_demers(result: Result, axes: "Sequence[Axes]") -> None:
             ylabel="residue",
             yscale="log",
         )
-        panel.legend(fontsize=8)
-        panel.grid(alpha=0.3)
 
 
 def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
@@ -139,9 +137,6 @@ def draw_partition(result: Result, axes: "Sequence[Axes]") -> None:
     axes[0].set(title="after the heal", xlabel="seconds", ylabel="fraction of data still missing")
     _draw_figures(axes[1], result.rows, "nodes", ("t_last, ms", "all alive everywhere, ms"))
     axes[1].set(xlabel="nodes", ylabel="ms after the heal", ylim=(0, None))
-    for panel in axes:
-        panel.legend(fontsize=8)
-        panel.grid(alpha=0.3)
 
 
 def draw_crossings(result: Result, axes: "Sequence[Axes]") -> None:
@@ -167,17 +162,12 @@ def draw_loss(result: Result, axes: "Sequence[Axes]") -> None:
     axes[0].set(title="one write, by message loss", xlabel="ms", ylabel="fraction of nodes without the write")
     _draw_figures(axes[1], result.rows, "loss, %", ("t_avg, ms", "t_last, ms"))
     axes[1].set(xlabel="loss, %", ylabel="ms", yscale="log")
-    for panel in axes:
-        panel.legend(fontsize=8)
-        panel.grid(alpha=0.3)
 
 
 def draw_detect(result: Result, axes: "Sequence[Axes]") -> None:
     figures = ("first suspicion, s", "down everywhere, s", "restarted, alive everywhere, s")
     _draw_figures(axes[0], result.rows, "nodes", figures)
     axes[0].set(title="one node crashes", xlabel="nodes", ylabel="seconds", xscale="log", ylim=(0, None))
-    axes[0].legend(fontsize=8)
-    axes[0].grid(alpha=0.3)
 
 
 def _draw_figures(axes: "Axes", rows: Sequence[Row], against: str, names: Sequence[str]) -> None:

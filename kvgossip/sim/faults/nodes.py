@@ -11,8 +11,6 @@ from kvgossip.sim.world.network import links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS, SECOND, Action
 
-GRACE_US = 5 * SECOND
-"""How long after its fault a node may still answer late: more than the longest sync takes."""
 MINUTE_MS = 60_000
 HOUR_MS = 3_600_000
 TEN_YEARS_MS = 87_600 * HOUR_MS
@@ -45,7 +43,7 @@ class NodeFaults:
         node = self._choose_up(rng)
         if node is None:
             return None
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         if rng.random() < 0.3:
             self._crash_now(node, fault)
         else:
@@ -72,7 +70,7 @@ class NodeFaults:
         """Kill all nodes or cut their power; they come back within two seconds of each other."""
         is_power_loss = rng.random() < 0.5
         for node in self._cluster.nodes:
-            self._excuse(node, duration_us + 2 * SECOND)
+            self._cluster.excuse(node, duration_us + 2 * SECOND)
             self._cluster.injected[Fault.MASS_RESTART] += node.is_up
             self._cluster.crash(node, is_power_loss=is_power_loss)
         return partial(self._recover_all, rng)
@@ -92,7 +90,7 @@ class NodeFaults:
         if node is None or not node.is_started:
             return None
         setattr(node.disk, name, harm)
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         return partial(self._repair_disk, node, rng)
 
     def _repair_disk(self, node: SimNode, rng: Random) -> None:
@@ -106,7 +104,7 @@ class NodeFaults:
     def _slow_disk(self, rng: Random, duration_us: int) -> Action:
         node = rng.choice(self._cluster.nodes)
         node.disk.sync_us = rng.choice(((20 * MS, 40 * MS), (500 * MS, 2_000 * MS)))
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         return partial(setattr, node.disk, "sync_us", SYNC_US)
 
     # -- its clocks, and its scheduler
@@ -162,13 +160,10 @@ class NodeFaults:
         if node is None or node.is_frozen:
             return None
         self._cluster.injected[Fault.FREEZE] += 1
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         self._cluster.freeze(node)
         return partial(self._cluster.thaw, node)
 
     def _choose_up(self, rng: Random) -> SimNode | None:
         up = self._cluster.up_nodes()
         return rng.choice(up) if up else None
-
-    def _excuse(self, node: SimNode, duration_us: int) -> None:
-        self._cluster.excuse(node, self._cluster.scheduler.now_us + duration_us + GRACE_US)

@@ -13,7 +13,6 @@ from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.members.leaving import LEAVE_TIMEOUT_MS
 from kvgossip.node.members.search import META_SEARCH, SearchRecord
 from kvgossip.sim.faults.network import NetworkFaults
-from kvgossip.sim.faults.nodes import GRACE_US
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault
@@ -54,7 +53,7 @@ class OperatorFaults:
         node = self._choose(rng)
         if node is None or self._cluster.ledger.strangers:
             return None
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         self._cluster.injected[Fault.WIPE] += 1
         mend = self._network.isolate(node, Fault.ISOLATE) if rng.random() < 0.5 else None
         self._operator.wipe(node)
@@ -75,7 +74,7 @@ class OperatorFaults:
         def put_back() -> None:
             if self._is_over() or not self._may_restart(node):
                 return
-            self._excuse(node, duration_us)
+            self._cluster.excuse(node, duration_us)
             self._cluster.injected[Fault.RESTORE] += 1
             if is_cut_off:
                 ends.append(self._network.isolate(node, Fault.ISOLATE))
@@ -91,7 +90,7 @@ class OperatorFaults:
             return None
         self._cluster.injected[Fault.CLONE] += 1
         twin = self._operator.clone(node)
-        self._excuse(twin, duration_us)
+        self._cluster.excuse(twin, duration_us)
         return self._network.isolate(twin, Fault.ISOLATE) if rng.random() < 0.5 else None
 
     def _usurp(self, rng: Random, duration_us: int) -> Action | None:
@@ -99,7 +98,7 @@ class OperatorFaults:
         if node is None:
             return None
         self._cluster.injected[Fault.USURP] += 1
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         return self._operator.usurp(node)
 
     def _lead_between(self, rng: Random, duration_us: int) -> Action | None:
@@ -117,7 +116,7 @@ class OperatorFaults:
         seeds = node.seeds
         others.remove(node)
         backup = self._operator.back_up(rng.choice(others)) if rng.random() < 0.5 else None
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         end_other = self._operator.usurp(node)
         leads_to = (node.address,) if backup else (rng.choice(seeds), node.address)
         started: list[SimNode] = []
@@ -131,7 +130,7 @@ class OperatorFaults:
                 return
             self._cluster.injected[Fault.BETWEEN] += 1
             started.append(self._operator.start_between(leads_to, backup))
-            self._excuse(started[0], duration_us)
+            self._cluster.excuse(started[0], duration_us)
 
         has_ended = False
 
@@ -155,7 +154,7 @@ class OperatorFaults:
         node = self._choose(rng)
         if node is None or node.replica is None:
             return None
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         self._cluster.injected[Fault.DAMAGE] += 1
         self._operator.damage(node, rng, rng.choice((0.1, 0.5, 1.0)))
         return partial(self._cluster.start, node)
@@ -170,7 +169,7 @@ class OperatorFaults:
         if node is None or node.replica is None:
             return None
         replica = node.replica.status().replica
-        self._excuse(node, duration_us)
+        self._cluster.excuse(node, duration_us)
         is_away = True
         if rng.random() < 0.5:
             self._cluster.crash(node, is_power_loss=False)
@@ -245,7 +244,7 @@ class OperatorFaults:
             is_wanted_back = True
             self._come_back(node, is_new)
 
-        self._excuse(node, duration_us + 1_000 * LEAVE_TIMEOUT_MS)
+        self._cluster.excuse(node, duration_us + 1_000 * LEAVE_TIMEOUT_MS)
         self._operator.leave(node, note_left)
         return come_back
 
@@ -302,9 +301,6 @@ class OperatorFaults:
         """False if a fault of the disk will restart the node anyway, or if it is not of the cluster now."""
         is_strange = node.name in self._cluster.ledger.strangers
         return not (node.disk.fails_next_sync or node.disk.is_doubtful or is_strange)
-
-    def _excuse(self, node: SimNode, duration_us: int) -> None:
-        self._cluster.excuse(node, self._cluster.scheduler.now_us + duration_us + GRACE_US)
 
 
 def _ignore(operation: Operation) -> None:

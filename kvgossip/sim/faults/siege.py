@@ -48,7 +48,7 @@ class Siege:
 
     def _besiege(self, node: SimNode) -> None:
         cluster, rng = self._cluster, self._rng
-        cluster.excuse(node, cluster.scheduler.now_us + EXCUSED_US)
+        cluster.excuse(node, EXCUSED_US)
         fate = rng.random()
         if fate < 0.4:
             cluster.injected[Fault.SIEGE] += 1

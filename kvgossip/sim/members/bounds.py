@@ -58,9 +58,14 @@ class Series:
         }
 
 
-def watch(cluster: MemberCluster, seconds: int, each_second: Callable[[], None] = lambda: None) -> Series:
+def watch(
+    cluster: MemberCluster,
+    seconds: int,
+    series: Series | None = None,
+    each_second: Callable[[], None] = lambda: None,
+) -> Series:
     """Run and sample a cluster. Raises ``Violation`` if a figure grows without end."""
-    series = Series()
+    series = series or Series()
     for _ in range(seconds):
         sent_before = cluster.sent_bytes()
         each_second()
@@ -87,13 +92,8 @@ def quiet_again(cluster: MemberCluster) -> None:
         raise Violation("IdleIsSilent", f"half a minute later {queued} items are queued and {sent} sent")
 
 
-def flap(seed: int, nodes: int = 10, seconds: int = 60) -> Figures:
+def flap(seed: int, nodes: int = 10, seconds: int = 60, series: Series | None = None) -> Figures:
     """One node's links fail and recover every three seconds. Its incarnation number stays bounded."""
-    figures, _ = flap_series(seed, nodes, seconds)
-    return figures
-
-
-def flap_series(seed: int, nodes: int, seconds: int) -> tuple[Figures, Series]:
     cluster = MemberCluster(nodes, seed)
     flapping, others = cluster.nodes[0], cluster.nodes[1:]
     links = links_between([flapping], others)
@@ -102,7 +102,7 @@ def flap_series(seed: int, nodes: int, seconds: int) -> tuple[Figures, Series]:
         at_us = (2 * turn + 1) * FLAP_MS * 1_000
         cluster.scheduler.at(at_us, lambda: cluster.network.cut(links, Fault.FLAP))
         cluster.scheduler.at(at_us + FLAP_MS * 1_000, lambda: cluster.network.mend(links, Fault.FLAP))
-    series = watch(cluster, seconds)
+    series = watch(cluster, seconds, series)
     assert cluster.injected[Fault.FLAP]
     if series.incarnation[-1] > 2 * seconds // period_s:
         raise Violation(
@@ -111,22 +111,17 @@ def flap_series(seed: int, nodes: int, seconds: int) -> tuple[Figures, Series]:
     cluster.run(2 * FLAP_MS)
     alive_ms = settled(cluster, LATE_MS)
     quiet_again(cluster)
-    return {**series.figures(cluster), "all alive after the faults end, s": alive_ms / 1_000}, series
+    return {**series.figures(cluster), "all alive after the faults end, s": alive_ms / 1_000}
 
 
-def one_way(seed: int, nodes: int = 10, seconds: int = 60) -> Figures:
+def one_way(seed: int, nodes: int = 10, seconds: int = 60, series: Series | None = None) -> Figures:
     """One link fails in one direction. Another node can receive from all others, but cannot send to any."""
-    figures, _ = one_way_series(seed, nodes, seconds)
-    return figures
-
-
-def one_way_series(seed: int, nodes: int, seconds: int) -> tuple[Figures, Series]:
     cluster = MemberCluster(nodes, seed)
     first, second, mute, *_ = cluster.nodes
     links = [(first.address, second.address)]
     links += [(mute.address, node.address) for node in cluster.nodes if node is not mute]
     mend = cluster.network.cut(links, Fault.ONE_WAY)
-    series = watch(cluster, seconds)
+    series = watch(cluster, seconds, series)
     assert cluster.injected[Fault.ONE_WAY]
     held_down = [seen for seen in cluster.false_downs() if mute.replica not in (seen.subject, seen.observer)]
     if held_down:
@@ -134,16 +129,13 @@ def one_way_series(seed: int, nodes: int, seconds: int) -> tuple[Figures, Series
     mend()
     alive_ms = settled(cluster, LATE_MS)
     quiet_again(cluster)
-    return {**series.figures(cluster), "all alive after the faults end, s": alive_ms / 1_000}, series
+    return {**series.figures(cluster), "all alive after the faults end, s": alive_ms / 1_000}
 
 
-def churn(seed: int, nodes: int = 20, seconds: int = 120, percent: int = 10) -> Figures:
+def churn(
+    seed: int, nodes: int = 20, seconds: int = 120, percent: int = 10, series: Series | None = None
+) -> Figures:
     """Every minute, some nodes crash or leave. They return later, some with a new address."""
-    figures, _ = churn_series(seed, nodes, seconds, percent)
-    return figures
-
-
-def churn_series(seed: int, nodes: int, seconds: int, percent: int = 10) -> tuple[Figures, Series]:
     cluster = MemberCluster(nodes, seed)
     rng = cluster.rng
     moves = 0
@@ -165,7 +157,7 @@ def churn_series(seed: int, nodes: int, seconds: int, percent: int = 10) -> tupl
         for _ in range(int(expected) + (rng.random() < expected % 1)):
             go(rng.randrange(nodes))
 
-    series = watch(cluster, seconds, each_second)
+    series = watch(cluster, seconds, series, each_second)
     cluster.run(max(AWAY_MS))
     alive_ms = settled(cluster, LATE_MS)
     agree_ms = cluster.settle(cluster.all_agree, LATE_MS)
@@ -175,7 +167,7 @@ def churn_series(seed: int, nodes: int, seconds: int, percent: int = 10) -> tupl
     figures["restarts"] = moves
     figures["live nodes declared down"] = len(cluster.false_downs())
     figures["all alive after the faults end, s"] = alive_ms / 1_000
-    return figures, series
+    return figures
 
 
 def traffic(seed: int, nodes: int = 10, seconds: int = 60) -> Figures:

@@ -11,7 +11,7 @@ from pathlib import Path
 from statistics import median
 
 from kvgossip import __version__
-from kvgossip.sim.members.bounds import Series, churn_series, flap_series, one_way_series
+from kvgossip.sim.members.bounds import Series, churn, flap, one_way
 from kvgossip.sim.members.hunting import EXPERIMENTS, Outcome, run
 
 FOLDER = "docs/simulation"
@@ -66,11 +66,7 @@ def run_plan(pool: Executor, say: Callable[[str], None]) -> dict[str, object]:
         outcomes = list(pool.map(_run, [(row, seed) for seed in range(row.seeds)]))
         rows.append(_summary(row, outcomes))
         say(line(row.command, outcomes))
-    pictures = {
-        "flap": _as_json(flap_series(0, 10, 300)[1]),
-        "one_way": _as_json(one_way_series(0, 10, 300)[1]),
-        "churn": _as_json(churn_series(0, 100, 300)[1]),
-    }
+    pictures = {"flap": _picture(flap, 10), "one_way": _picture(one_way, 10), "churn": _picture(churn, 100)}
     return {"version": __version__, "rows": rows, "pictures": pictures}
 
 
@@ -178,7 +174,9 @@ def _spans(outcomes: list[Outcome]) -> dict[str, tuple[float, float, float]]:
     return spans
 
 
-def _as_json(series: Series) -> dict[str, list[float]]:
+def _picture(experiment: Callable[..., object], nodes: int) -> dict[str, list[float]]:
+    series = Series()
+    experiment(0, nodes, 300, series=series)
     return {name: [round(value, 1) for value in values] for name, values in asdict(series).items()}
 
 

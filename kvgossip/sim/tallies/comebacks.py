@@ -15,10 +15,9 @@ from random import Random
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Add, Change, Drop, Touch, Write
-from kvgossip.sim.tallies.one_server import FIELDS, HEARD_MS, KEYS, NEAR_MS, WHOLE, OneServer
+from kvgossip.sim.tallies.one_server import FIELDS, HEARD_MS, KEYS, WHOLE, OneServer
 from kvgossip.sim.tallies.trio import DOWN_MS, Trio
-from kvgossip.sim.world.checker import Violation
-from kvgossip.sim.world.instant import WALL_MS, Node
+from kvgossip.sim.world.instant import Node
 
 COLLECTED_MS = 45_000
 """After this time nobody holds a tombstone any more, nor the row of a TTL that was removed."""
@@ -41,10 +40,10 @@ class _Story:
 
     def draw(self, nodes: list[Node], count: int, draw_change: Callable[[Random, int], Change]) -> None:
         for _ in range(count):
-            self.change(self.rng.choice(nodes), draw_change(self.rng, self._now_ms()))
+            self.change(self.rng.choice(nodes), draw_change(self.rng, self.server.sync_time(self.trio)))
 
     def change(self, node: Node, change: Change) -> None:
-        self._now_ms()
+        self.server.sync_time(self.trio)
         self.trio.change(node, change)
         for key in FIELDS if isinstance(change, Drop) else ():
             self.trio.change(node, Write(key, None))
@@ -55,22 +54,8 @@ class _Story:
         self.trio.advance(HEARD_MS)
 
     def judge(self) -> None:
-        self._now_ms()
-        for node in self.trio.nodes:
-            for key in (*KEYS, *FIELDS):
-                shown = self.trio.read(node, key)
-                found, wanted = None if shown is None else shown.body.decode(), self.server.read(key)
-                if found != wanted:
-                    saw = f"{node.address} shows {found} of {key!r}, not {wanted}, after {self._done}"
-                    raise Violation("Comebacks", saw)
-
-    def _now_ms(self) -> int:
-        """The wall time, once it is near no TTL."""
-        trio = self.trio
-        while any(abs(WALL_MS + trio.now_ms - ends_ms) <= NEAR_MS for ends_ms in self.server.all_ends_ms()):
-            trio.advance(NEAR_MS)
-        self.server.expire(WALL_MS + trio.now_ms)
-        return WALL_MS + trio.now_ms
+        self.server.sync_time(self.trio)
+        self.server.check_same(self.trio, "Comebacks", self._done)
 
 
 def run(seed: int) -> int:

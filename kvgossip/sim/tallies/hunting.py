@@ -1,6 +1,5 @@
-"""Runs the experiments of this folder by name: a single seed, or seeds until a mutant is caught."""
+"""Runs a seed of an experiment of this folder by its name."""
 
-import json
 from collections.abc import Callable
 
 from kvgossip.sim.tallies import comebacks, late_news, one_server, ranges, two_sides
@@ -24,13 +23,3 @@ def run(name: str, seed: int) -> Violation | None:
     except AssertionError as error:
         return Violation("Invariants", str(error))
     return None
-
-
-def hunt(name: str, seeds: int) -> None:
-    """Run seeds from 0 to the first broken promise; print a line of JSON, as ``mutation.hunt`` does."""
-    for seed in range(seeds):
-        violation = run(name, seed)
-        if violation is not None:
-            print(json.dumps([seed, violation.promise]))
-            return
-    print(json.dumps([seeds, None]))

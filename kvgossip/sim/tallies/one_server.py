@@ -79,9 +79,22 @@ class OneServer:
             case Drop():
                 self.fields, self.map_ends_ms = {}, 0
 
-    def all_ends_ms(self) -> list[int]:
-        helds = (*self.keys.values(), *self.fields.values())
-        return [ends_ms for ends_ms in (self.map_ends_ms, *(held.ends_ms for held in helds)) if ends_ms]
+    def sync_time(self, trio: Trio) -> int:
+        """Advance ``trio`` until no TTL is near, expire what has ended, and return the wall time."""
+        ends = [self.map_ends_ms, *(held.ends_ms for held in (self.keys | self.fields).values())]
+        while any(abs(WALL_MS + trio.now_ms - ends_ms) <= NEAR_MS for ends_ms in ends):
+            trio.advance(NEAR_MS)
+        self.expire(WALL_MS + trio.now_ms)
+        return WALL_MS + trio.now_ms
+
+    def check_same(self, trio: Trio, promise: str, done: object) -> None:
+        """Raise ``Violation`` unless every node shows what this server does after the requests ``done``."""
+        for node in trio.nodes:
+            for key in (*KEYS, *FIELDS):
+                found, wanted = trio.read_text(node, key), self.read(key)
+                if found != wanted:
+                    saw = f"{node.address} shows {found} of {key!r}, not {wanted}, after {done}"
+                    raise Violation(promise, saw)
 
 
 def run(seed: int) -> int:
@@ -90,10 +103,7 @@ def run(seed: int) -> int:
     done: list[tuple[int, str, Change]] = []
     for _ in range(rng.randint(10, 60)):
         trio.advance(rng.choice(PAUSES_MS))
-        while any(abs(WALL_MS + trio.now_ms - ends_ms) <= NEAR_MS for ends_ms in server.all_ends_ms()):
-            trio.advance(NEAR_MS)
-        now_ms = WALL_MS + trio.now_ms
-        server.expire(now_ms)
+        now_ms = server.sync_time(trio)
         node, change = rng.choice(trio.nodes), _draw_change(rng, now_ms)
         if isinstance(change, Drop):
             trio.delete_range(node, elements_of(WHOLE)[0])
@@ -102,13 +112,7 @@ def run(seed: int) -> int:
         server.apply(change)
         done.append((trio.now_ms, node.address, change))
         trio.advance(HEARD_MS)
-        for each in trio.nodes:
-            for key in (*KEYS, *FIELDS):
-                shown = trio.read(each, key)
-                found, wanted = None if shown is None else shown.body.decode(), server.read(key)
-                if found != wanted:
-                    saw = f"{each.address} shows {found} of {key!r}, not {wanted}, after {done}"
-                    raise Violation("AsOneServer", saw)
+        server.check_same(trio, "AsOneServer", done)
     return len(done)
 
 

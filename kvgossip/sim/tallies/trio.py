@@ -61,6 +61,10 @@ class Trio(InstantCluster):
         """What a client is shown of a key or an element."""
         return read_view(node.replica, key, lambda: self.wall_ms(node)).value
 
+    def read_text(self, node: Node, key: Key) -> str | None:
+        value = self.read(node, key)
+        return None if value is None else value.body.decode()
+
     def delete_range(self, node: Node, prefix: Key, meanwhile: Callable[[], None] = lambda: None) -> None:
         """Delete the keys with a prefix, or all elements of a collection. Others write ``meanwhile``."""
         deletion = RangeDelete(Scan(prefix), node.replica.clock)

@@ -93,8 +93,7 @@ def run_case(case: Case, seed: int) -> None:
     trio.advance(case.later_ms)
     trio.heal()
     for node in trio.nodes:
-        shown = trio.read(node, case.key)
-        found = None if shown is None else shown.body.decode()
+        found = trio.read_text(node, case.key)
         if found != case.wanted:
             raise Violation("TwoSides", f"{case.name}: {node.address} shows {found}, not {case.wanted}")
 

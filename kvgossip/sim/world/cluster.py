@@ -28,7 +28,7 @@ from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.node import Input, SimNode
 from kvgossip.sim.world.register import Register, as_register
 from kvgossip.sim.world.requests import Requests
-from kvgossip.sim.world.scheduler import MS, Scheduler
+from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
 from kvgossip.sim.world.tallies import is_tallied
 from kvgossip.sim.world.trace import Trace
 from kvgossip.store.base import Batch
@@ -37,6 +37,8 @@ from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush
 
 ROWS_MAX = 100_000
+GRACE_US = 5 * SECOND
+"""How long after its fault a node may still answer late: more than the longest sync takes."""
 COPY_EVENTS = ("copy-found", "writer-renewed")
 IMPOSSIBLE_EVENTS = ("entry-refused", "frame-refused", "row-corrupt", "tree-mended")
 """A node may log these only because of a fault that was injected: see ``Cluster.expected``."""
@@ -116,7 +118,7 @@ class Cluster:
             return
         self.note(node, "power loss" if is_power_loss else "crash")
         self._broken_exchange_count += _broken_exchanges(node)
-        self.requests.forget_changes(node)
+        self.requests.forget_tickets(node)
         for operation in node.crash(is_power_loss=is_power_loss):
             self.requests.lose(operation)
 
@@ -136,8 +138,9 @@ class Cluster:
         if node.replica is not None:
             self._perform(node, node.replica)
 
-    def excuse(self, node: SimNode, until_us: int) -> None:
-        """Until ``until_us`` the node may answer clients late, or refuse them."""
+    def excuse(self, node: SimNode, duration_us: int) -> None:
+        """Allow the node to answer clients late, or to refuse them, during a fault and shortly after it."""
+        until_us = self.scheduler.now_us + duration_us + GRACE_US
         node.excused_until_us = max(node.excused_until_us, until_us)
         for operation in node.asked.values():
             operation.is_excused = True
@@ -328,14 +331,13 @@ class Cluster:
         """What each running node answers to a status request and to reads of all keys."""
         states = []
         for node in self.up_nodes():
-            assert node.replica is not None
-            status = node.replica.status()
+            status = node.running.status()
             rows = {}
             for key in self.history.all_keys():
-                entry = node.replica.get(key)
+                entry = node.running.get(key)
                 if entry is not None:
                     rows[key] = as_register(entry)
-            state = NodeState(node.name, status.root, status.clock, rows, status.replica, node.replica.writer)
+            state = NodeState(node.name, status.root, status.clock, rows, status.replica, node.running.writer)
             states.append(state)
         return states
 
@@ -344,16 +346,15 @@ class Cluster:
         now_us = self.scheduler.now_us
         found = []
         for node in self.up_nodes():
-            assert node.replica is not None
             now = node.now(now_us)
-            members = node.replica.members(now)
+            members = node.running.members(now)
             offset_ms = node.clock.offset_ms(now_us)
             found.append(
                 NodeLook(
                     node.name,
                     offset_ms=offset_ms,
-                    goes_by_ms=offset_ms + node.replica.wall_ms(now) - now.wall_ms,
-                    correction_ms=node.replica.status().clock_correction_ms,
+                    goes_by_ms=offset_ms + node.running.wall_ms(now) - now.wall_ms,
+                    correction_ms=node.running.status().clock_correction_ms,
                     live_count=sum(m.state in ("alive", "suspect") and not m.is_self for m in members),
                 )
             )
@@ -369,8 +370,7 @@ class Cluster:
     def check_machines(self) -> None:
         """Check the machines of all nodes, which costs little."""
         for node in self.up_nodes():
-            assert node.replica is not None
-            node.replica.check_invariants()
+            node.running.check_invariants()
 
     def look_at_clocks(self) -> None:
         """Let the checkers compare them. To be called whenever one was set."""

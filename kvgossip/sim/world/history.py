@@ -9,7 +9,7 @@ frame under way), or never.
 
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 
 from kvgossip.model.cover import Cover
@@ -41,7 +41,7 @@ Shown = frozenset[tuple[bytes, str]]
 class Operation:
     """A put, or a delete if ``value`` is None."""
 
-    number: int
+    number: int = field(init=False)
     node: str
     key: Key
     value: Value | None
@@ -112,25 +112,12 @@ class History:
         self._by_dot: defaultdict[Dot, list[Operation]] = defaultdict(list)
         self._by_body: defaultdict[bytes, list[Operation]] = defaultdict(list)
 
-    def invoke(
-        self,
-        *,
-        node: str,
-        key: Key,
-        value: Value | None,
-        context: Cover | None,
-        before: Register | None,
-        now_us: int,
-        condition: Condition | None = None,
-        shown: Shown = frozenset(),
-    ) -> Operation:
-        number = len(self.operations)
-        operation = Operation(number, node, key, value, context, before, now_us, condition, shown)
+    def invoke(self, operation: Operation) -> None:
+        operation.number = len(self.operations)
         self.operations.append(operation)
-        self._by_key[key].append(operation)
-        if value is not None:
-            self._by_body[value.body].append(operation)
-        return operation
+        self._by_key[operation.key].append(operation)
+        if operation.value is not None:
+            self._by_body[operation.value.body].append(operation)
 
     def acknowledge(self, operation: Operation, written: Written, now_us: int) -> None:
         operation.outcome = Outcome.ACKED

@@ -10,6 +10,7 @@ Tombstones that nodes have removed for good are *forgotten*. To most checkers th
 (``with_forgotten``), because what they deleted must stay deleted.
 """
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from kvgossip.model.clock import NodeClock
@@ -229,10 +230,8 @@ class Ledger:
 
     def expired_value(self, write: DiskWrite) -> Value | None:
         """The value of which ``write`` is the husk; None if it is none."""
-        issued = self.writes.get(write.dot)
-        if write.value is not None or issued is None or issued.value is None or not issued.value.expires_ms:
-            return None
-        return issued.value if (issued.key, issued.stamp) == (write.key, write.stamp) else None
+        value = self._stripped_value(write)
+        return value if value is not None and value.expires_ms else None
 
     def is_grave(self, write: DiskWrite) -> bool:
         """True if ``write`` is a tombstone in the place of a value whose delete was forgotten.
@@ -240,17 +239,18 @@ class Ledger:
         A node makes one when it fetches that value from a peer that has missed the delete
         (``model/verdict.py``).
         """
-        issued = self.writes.get(write.dot)
-        if (
-            write.value is not None
-            or issued is None
-            or (issued.key, issued.stamp) != (write.key, write.stamp)
-        ):
-            return False
-        return issued.value is not None and any(
-            holds_or_supersedes(tombstone, issued.dot, issued.stamp, issued.value)
+        value = self._stripped_value(write)
+        return value is not None and any(
+            holds_or_supersedes(tombstone, write.dot, write.stamp, value)
             for tombstone, _ in self._removed.get(write.key, ())
         )
+
+    def _stripped_value(self, write: DiskWrite) -> Value | None:
+        """The value with which ``write`` was issued, if ``write`` no longer has it."""
+        issued = self.writes.get(write.dot)
+        if write.value is not None or issued is None:
+            return None
+        return issued.value if (issued.key, issued.stamp) == (write.key, write.stamp) else None
 
     def holds_dot(self, dot: Dot) -> bool:
         """True if ``dot`` was ever durable at the node that issued it."""
@@ -277,12 +277,7 @@ class Ledger:
     def replace(self, node: str, disk: DiskView | None) -> None:
         """An operator has put a copy from ``copy_disk``, or an empty disk, in the place of this one."""
         old, self.disks[node] = self.disks[node], disk or DiskView()
-        clocks = [other.clock for other in self.disks.values()]
-        self.gone |= {
-            dot
-            for dot in dots_covered(self.disks[node].clock, old.clock)
-            if not any(clock.covers(dot) for clock in clocks)
-        }
+        self._give_up(dots_covered(self.disks[node].clock, old.clock))
 
     def begin_clock_anew(self, node: str) -> None:
         """A node makes its clock of the rows that it has.
@@ -290,10 +285,14 @@ class Ledger:
         It may leave out single writes. No clock needs to cover these, unless another disk's does.
         """
         disk = self.disks[node]
-        clocks = [other.clock for other in self.disks.values() if other is not disk]
         dots = dots_covered(NodeClock(), disk.clock)
-        self.gone |= {dot for dot in dots if not any(clock.covers(dot) for clock in clocks)}
         disk.begin_clock_anew()
+        self._give_up(dots)
+
+    def _give_up(self, dots: Iterable[Dot]) -> None:
+        """Those of ``dots`` that no disk's clock covers are gone."""
+        clocks = [disk.clock for disk in self.disks.values()]
+        self.gone |= {dot for dot in dots if not any(clock.covers(dot) for clock in clocks)}
 
     def is_held(self, operation: Operation) -> bool:
         """True if some disk holds the effect of an answered operation."""

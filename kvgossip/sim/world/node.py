@@ -59,6 +59,12 @@ class SimNode:
     def is_up(self) -> bool:
         return self.replica is not None
 
+    @property
+    def running(self) -> Replica:
+        """The replica of a node that must be up."""
+        assert self.replica is not None, f"{self.name} is down"
+        return self.replica
+
     def now(self, now_us: int) -> Now:
         return self.clock.read(now_us)
 
@@ -97,3 +103,7 @@ class SimNode:
         self.tickets.clear()
         lost, self.asked = list(self.asked.values()), {}
         return lost
+
+
+def address_of(number: int) -> Address:
+    return Address(f"node{number}:7701")

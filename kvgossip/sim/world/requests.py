@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Any
 
 from kvgossip.model.cover import Cover
 from kvgossip.model.digest import format_digest
@@ -55,10 +56,8 @@ class Requests:
         self._note = note
         self._is_alone = is_alone
         self._answers: dict[int, OnAnswer] = {}
-        self._checks: dict[tuple[SimNode, Ticket], OnChecked] = {}
-        self._copies: dict[tuple[SimNode, Ticket], OnCopies] = {}
-        self._leaves: dict[tuple[SimNode, Ticket], OnLeft] = {}
-        self._changes: dict[tuple[SimNode, Ticket], OnChanged] = {}
+        self._waiting: dict[tuple[SimNode, Ticket], Callable[[Any], None]] = {}
+        """Who gets the result of each request that is no operation of the history."""
 
     def write(
         self,
@@ -84,18 +83,18 @@ class Requests:
         return operations
 
     def _begin(self, node: SimNode, write: Write, shown: Shown, on_answer: OnAnswer) -> Operation:
-        assert node.replica is not None
         now_us = self._scheduler.now_us
-        operation = self._history.invoke(
+        operation = Operation(
             node=node.name,
             key=write.key,
             value=write.value,
             context=write.context,
-            before=None if node.is_frozen else self._held(node.replica, write.key),
-            now_us=now_us,
+            before=None if node.is_frozen else self._held(node.running, write.key),
+            invoked_us=now_us,
             condition=None if write.condition is NO_CONDITION else write.condition,
             shown=shown,
         )
+        self._history.invoke(operation)
         held = self._ledger.disks[node.name].row_digests.get(write.key)
         operation.version_before = None if held is None else format_digest(held)
         operation.is_excused = now_us < node.excused_until_us or not node.is_started
@@ -107,8 +106,7 @@ class Requests:
 
     def read(self, node: SimNode, key: Key) -> View:
         """Read a register at a running node that is not frozen."""
-        assert node.replica is not None
-        view = read_view(node.replica, key, lambda: self.wall_ms(node))
+        view = read_view(node.running, key, lambda: self.wall_ms(node))
         entry = None if view.entry is None else as_register(view.entry)
         self._history.read_count += 1
         self._note(node, f"read {key!r} {entry is not None}")
@@ -118,41 +116,35 @@ class Requests:
 
     def wall_ms(self, node: SimNode) -> int:
         """The wall time that a node uses: its clock, corrected."""
-        assert node.replica is not None
-        return node.replica.wall_ms(node.now(self._scheduler.now_us))
+        return node.running.wall_ms(node.now(self._scheduler.now_us))
 
     def check(self, node: SimNode, on_checked: OnChecked) -> None:
         """Ask a node that is up whether the cluster has converged, as an operator would."""
-        self._feed(node, partial(self._invoke_check, node, on_checked))
+        self._ask(node, Replica.check, on_checked)
 
     def find_copies(
         self, node: SimNode, dot: Dot, goal: Goal | None, wait_ms: int, on_copies: OnCopies
     ) -> None:
         """Ask a node that is up who has a write."""
-        self._feed(node, partial(self._invoke_copies, node, dot, goal, wait_ms, on_copies))
+        self._ask(node, lambda asked, now: asked.find_copies(dot, now, goal=goal, wait_ms=wait_ms), on_copies)
 
     def leave(self, node: SimNode, on_left: OnLeft) -> None:
         """Ask a node that is up to leave the cluster."""
-        self._feed(node, partial(self._invoke_leave, node, on_left))
+
+        def begin(replica: Replica, now: Now) -> Ticket:
+            for checker in self._checkers:
+                checker.on_leaving(node.name)
+            return replica.leave(now)
+
+        self._ask(node, begin, lambda left: self._scheduler.after(0, partial(on_left, left)))
 
     def answer(self, node: SimNode, done: Done) -> None:
         """Handle an answer of a node."""
-        if isinstance(done.result, Checked):
-            self._checks.pop((node, done.ticket))(done.result)
-            return
-        if isinstance(done.result, Copies):
-            self._copies.pop((node, done.ticket))(done.result)
-            return
-        if isinstance(done.result, Left):
-            self._scheduler.after(0, partial(self._leaves.pop((node, done.ticket)), done.result))
+        on_result = self._waiting.pop((node, done.ticket), None)
+        if on_result is not None:
+            on_result(done.result)
             return
         assert isinstance(done.result, Outcomes)
-        if (node, done.ticket) in self._changes:
-            (outcome,) = done.result.of_each
-            if isinstance(outcome, Exception):
-                raise outcome
-            self._changes.pop((node, done.ticket))(outcome)
-            return
         operations = node.tickets.pop(done.ticket)
         for operation, outcome in zip(operations, done.result.of_each, strict=True):
             assert not isinstance(outcome, Unneeded), "a write of a register always does something"
@@ -185,12 +177,19 @@ class Requests:
         self, node: SimNode, change: Change, on_changed: OnChanged, replica: Replica, now: Now
     ) -> None:
         """The same, once the request has arrived."""
-        self._changes[node, replica.write([change], now)] = on_changed
 
-    def forget_changes(self, node: SimNode) -> None:
+        def unpack(result: Outcomes) -> None:
+            (outcome,) = result.of_each
+            if isinstance(outcome, Exception):
+                raise outcome
+            on_changed(outcome)
+
+        self._waiting[node, replica.write([change], now)] = unpack
+
+    def forget_tickets(self, node: SimNode) -> None:
         """The node has died, and its next start numbers its answers anew."""
-        for ticket in [name for name in self._changes if name[0] is node]:
-            del self._changes[ticket]
+        for ticket in [name for name in self._waiting if name[0] is node]:
+            del self._waiting[ticket]
 
     def lose(self, operation: Operation) -> None:
         """End an operation whose node died before it answered."""
@@ -206,25 +205,13 @@ class Requests:
     ) -> None:
         node.tickets[replica.write(writes, now)] = operations
 
-    def _invoke_check(self, node: SimNode, on_checked: OnChecked, replica: Replica, now: Now) -> None:
-        self._checks[node, replica.check(now)] = on_checked
-
-    def _invoke_copies(
-        self,
-        node: SimNode,
-        dot: Dot,
-        goal: Goal | None,
-        wait_ms: int,
-        on_copies: OnCopies,
-        replica: Replica,
-        now: Now,
+    def _ask(
+        self, node: SimNode, begin: Callable[[Replica, Now], Ticket], on_result: Callable[[Any], None]
     ) -> None:
-        self._copies[node, replica.find_copies(dot, now, goal=goal, wait_ms=wait_ms)] = on_copies
+        def arrive(replica: Replica, now: Now) -> None:
+            self._waiting[node, begin(replica, now)] = on_result
 
-    def _invoke_leave(self, node: SimNode, on_left: OnLeft, replica: Replica, now: Now) -> None:
-        for checker in self._checkers:
-            checker.on_leaving(node.name)
-        self._leaves[node, replica.leave(now)] = on_left
+        self._feed(node, arrive)
 
     def _reply(self, operation: Operation) -> None:
         on_answer = self._answers.pop(operation.number)
