@@ -12,12 +12,13 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from kvgossip.sim.members.hunting import run as run_members
+from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.run import run_seed
 from kvgossip.sim.tallies import hunting as tallies
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
@@ -34,6 +35,19 @@ class Caught:
     promise: str | None
     seed: int
     seconds: float
+
+
+def mutants_of(names: Sequence[str]) -> list[Mutant]:
+    """The mutants of these files or directories, or all if there are none. Raises ``MutantError``.
+
+    A name is relative to the working directory, or to the package as in the table.
+    """
+    paths = [(Path(name) if Path(name).exists() else PACKAGE / name).resolve() for name in names]
+    for name, path in zip(names, paths, strict=True):
+        if not path.exists():
+            raise MutantError(f"{name}: no such file or directory")
+    package = PACKAGE.resolve()
+    return [one for one in MUTANTS if not paths or any(map((package / one.path).is_relative_to, paths))]
 
 
 def hunt(experiment: str | None, seeds: int, first: int) -> None:

@@ -1,11 +1,14 @@
 """The simulator finds faults: each mutant still fits the code, and one is run until it is caught."""
 
+from pathlib import Path
+
 import pytest
 
+from kvgossip.cli.main import main
 from kvgossip.sim.mutants import MUTANTS, find_mutant
-from kvgossip.sim.mutation import Caught, table, try_mutant
+from kvgossip.sim.mutation import Caught, mutants_of, table, try_mutant
 from kvgossip.sim.run import CHECKERS
-from kvgossip.sim.world.mutant import Mutant, MutantError
+from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
@@ -42,3 +45,35 @@ def test_a_mutant_whose_text_is_gone_is_refused() -> None:
         Mutant("gone", "model/kv.py", "no such text", "x", "Convergence").source()
     with pytest.raises(MutantError, match="choose from"):
         find_mutant("no-such-mutant")
+
+
+def test_mutants_are_selected_by_file_or_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(PACKAGE.parent)
+    of_replica = [mutant for mutant in MUTANTS if mutant.path == "node/replica.py"]
+    assert of_replica
+    for name in ("kvgossip/node/replica.py", "node/replica.py", str(PACKAGE / "node/replica.py")):
+        assert mutants_of([name]) == of_replica
+    assert mutants_of(["kvgossip/node", "node/replica.py"]) == [
+        mutant for mutant in MUTANTS if mutant.path.startswith("node/")
+    ]
+    assert mutants_of([]) == list(MUTANTS)
+
+
+def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("kvgossip.sim.mutation.try_mutant", lambda one: Caught(one, one.promise, 0, 0.0))
+    count = len(mutants_of(["node/replica.py"]))
+    assert main(["sim", "mutants", "node/replica.py"]) == 0
+    assert capsys.readouterr().out.endswith(f"{count} of {count} mutants were caught\n")
+    assert main(["sim", "mutants", "errors.py"]) == 0
+    assert capsys.readouterr().out == "these files have no mutants\n"
+    assert main(["sim", "mutants", "node/replika.py"]) == 1
+    assert "node/replika.py: no such file" in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+    assert main(["sim", "mutants", "node/replica.py", "--out", "some.md"]) == 0
+    assert Path("some.md").read_text().count(".py` |") == count
+    assert main(["sim", "mutants"]) == 0
+    assert Path("docs/simulation/mutants.md").read_text().count(".py` |") == len(MUTANTS)

@@ -75,15 +75,17 @@ def add_command(commands: Commands) -> None:
     mutants = actions.add_parser(
         "mutants",
         help="inject known bugs one at a time, and report which checker catches each",
-        epilog="example: kvgossip sim mutants -j 2",
+        epilog="example: kvgossip sim mutants kvgossip/node/replica.py -j 2",
+    )
+    mutants.add_argument(
+        "files", nargs="*", metavar="FILE", help="run only the mutants of these source files or directories"
     )
     sim_jobs.add_jobs(mutants)
     mutants.add_argument(
         "--out",
         type=Path,
-        default=Path(OUT),
         metavar="FILE",
-        help=f"the output file for the table (default: {OUT})",
+        help=f"the output file for the table (default: {OUT}, but only if all mutants run)",
     )
     mutants.set_defaults(run=run_mutants)
     experiments.add_actions(actions)
@@ -112,23 +114,27 @@ def run_check(arguments: argparse.Namespace) -> ExitCode:
 def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     from concurrent.futures import ThreadPoolExecutor
 
-    from kvgossip.sim.mutants import MUTANTS
-    from kvgossip.sim.mutation import table, try_mutant
+    from kvgossip.sim.mutation import mutants_of, table, try_mutant
     from kvgossip.sim.world.mutant import MutantError
 
     results: list[Caught] = []
     with ThreadPoolExecutor(arguments.jobs) as pool:  # each runs in a process of its own
         try:
-            for caught in pool.map(try_mutant, MUTANTS):
+            for caught in pool.map(try_mutant, mutants_of(arguments.files)):
                 results.append(caught)
                 print(_mutant_line(caught), flush=True)
         except MutantError as error:
             pool.shutdown(cancel_futures=True)
             raise CommandError(str(error)) from None
-    arguments.out.parent.mkdir(parents=True, exist_ok=True)
-    arguments.out.write_text(table(results))
+    if arguments.out or not arguments.files:
+        out = arguments.out or Path(OUT)
+        out.parent.mkdir(parents=True, exist_ok=True)
+        out.write_text(table(results))
     survivors = [caught.mutant.name for caught in results if caught.promise is None]
-    print(f"{len(results) - len(survivors)} of {len(results)} mutants were caught")
+    caught_count = len(results) - len(survivors)
+    print(
+        f"{caught_count} of {len(results)} mutants were caught" if results else "these files have no mutants"
+    )
     return ExitCode.FAILURE if survivors else ExitCode.OK
 
 
