@@ -24,6 +24,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 
 from aiohttp import ClientError, WebSocketError, WSMessage, WSMsgType
@@ -35,6 +36,7 @@ from kvgossip.runtime.links import tcp
 from kvgossip.runtime.links.adaptation import LARGE_FRAME_BYTES, Adaptation
 from kvgossip.runtime.links.faults import Faults
 from kvgossip.runtime.links.handshake import Introduction
+from kvgossip.runtime.links.long_frames import LONG_BYTES, LONG_S, LongFrames
 from kvgossip.runtime.links.send_queue import SendQueue
 from kvgossip.runtime.links.websocket import CLOSE_TIMEOUT_S, PeerSocket
 
@@ -54,7 +56,7 @@ IDLE_S = 300.0
 
 _TURN_S = 0.001
 """After this much work on frames other tasks get a turn: a chunk from the network may hold thousands of small
-ones, or some that each ask for a hundred entries."""
+ones. Frames that take long also wait for those of other links (``long_frames.py``)."""
 _FRAME_S = 30e-6
 """The least time that a frame takes, including its way through aiohttp."""
 _ENDED = (WSMsgType.CLOSE, WSMsgType.CLOSING, WSMsgType.CLOSED)
@@ -88,6 +90,7 @@ class Link:
         receive: Callable[["Link", bytes], None],
         faults: Faults | None,
         counters: LinkCounters,
+        long_frames: LongFrames,
         known_as: Address,
         now_s: float,
     ) -> None:
@@ -106,6 +109,7 @@ class Link:
         self._receive = receive
         self._faults = faults
         self._counters = counters
+        self._long_frames = long_frames
         self._loop = asyncio.get_running_loop()
         self._used_s = now_s
         self._heard_s = -inf
@@ -231,19 +235,30 @@ class Link:
     # -- the reader
 
     async def _read(self) -> None:
-        worked_s = 0.0
+        worked_s = took_s = 0.0
         while True:
             message = await self._sock.receive()
-            taken_s = time.monotonic()
             if message.type in _ENDED or message.type is WSMsgType.ERROR:
                 self._note_end(message)
                 return
-            if self._faults is None or not self._faults.drops_from(self.peer.address):
-                self._take(message)
-            worked_s += max(time.monotonic() - taken_s, _FRAME_S)
+            # A small frame may ask for many entries, so its size alone does not tell.
+            if took_s >= LONG_S or len(message.data) >= LONG_BYTES:
+                took_s = await self._long_frames.run(partial(self._handle, message))
+                if took_s >= LONG_S:
+                    continue
+            else:
+                took_s = self._handle(message)
+            worked_s += max(took_s, _FRAME_S)
             if worked_s >= _TURN_S:
                 worked_s = 0.0
                 await asyncio.sleep(0)
+
+    def _handle(self, message: WSMessage) -> float:
+        """Take a frame, unless an injected fault drops it. Returns the seconds that this took."""
+        taken_s = time.monotonic()
+        if self._faults is None or not self._faults.drops_from(self.peer.address):
+            self._take(message)
+        return time.monotonic() - taken_s
 
     def _take(self, message: WSMessage) -> None:
         self._silent_since_s = None

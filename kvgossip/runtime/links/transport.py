@@ -37,6 +37,7 @@ from kvgossip.runtime.links.handshake import (
     SelfReachedError,
 )
 from kvgossip.runtime.links.link import Link, LinkCounters
+from kvgossip.runtime.links.long_frames import LongFrames
 from kvgossip.runtime.links.name_question import NameQuestion
 from kvgossip.runtime.links.openings import Openings
 from kvgossip.runtime.links.peer import (
@@ -187,6 +188,7 @@ class Transport:
         """When the last overlapping try began."""
         self._tick_handle: asyncio.TimerHandle | None = None
         self._link_counters = LinkCounters()
+        self._long_frames = LongFrames()
         self._frames_dropped = 0
         self._dials = 0
         self._is_stopping = False
@@ -548,6 +550,7 @@ class Transport:
             receive=self._receive,
             faults=self._faults,
             counters=self._link_counters,
+            long_frames=self._long_frames,
             known_as=known_as,
             now_s=self._loop.time(),
         )

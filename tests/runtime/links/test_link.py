@@ -4,6 +4,7 @@ import asyncio
 import signal
 import sys
 import time
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.ids import Address
 from kvgossip.node.contract.effects import Lane
 from kvgossip.runtime.links import link as link_module
-from kvgossip.runtime.links import tcp
+from kvgossip.runtime.links import long_frames, tcp
 from kvgossip.runtime.links import transport as transport_module
 from kvgossip.runtime.links.websocket import DialledSocket
 from kvgossip.runtime.loop import run
@@ -145,7 +146,9 @@ def test_a_fault_drops_silently_in_its_direction_and_counts(direction: str) -> N
     run_with_two(main)
 
 
-def test_others_get_a_turn_between_frames_that_take_long() -> None:
+def test_others_get_a_turn_between_frames_that_take_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(long_frames, "thread_time", lambda: 0.0)  # the node is not busy with clients
+
     async def main(one: Peer, two: Peer) -> None:
         one.send(two)
         await until(lambda: len(two.frames) == 1)
@@ -165,6 +168,34 @@ def test_others_get_a_turn_between_frames_that_take_long() -> None:
         assert len(set(turns_at)) == 10, turns_at
 
     run_with_two(main)
+
+
+def test_the_large_frames_of_all_links_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(long_frames, "monotonic", lambda: 0.0)  # so no pause ends early on a busy machine
+    monkeypatch.setattr(long_frames, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(long_frames, "WAIT_S_MAX", 60.0)
+
+    async def main() -> None:
+        async with Peer() as receiver, Peer() as one, Peer() as two:
+            for sender in (one, two):
+                sender.send(receiver)
+            await until(lambda: len(receiver.frames) == 2)
+            turns = 0
+            turns_at: list[int] = []
+
+            def take_long(sender: Address, data: bytes) -> None:
+                time.sleep(2 * long_frames.LONG_S)
+                turns_at.append(turns)
+
+            receiver.take = take_long
+            for sender in (one, two) * 4:
+                sender.send(receiver, bytes(long_frames.LONG_BYTES))
+            while len(turns_at) < 8:
+                await asyncio.sleep(0)
+                turns += 1
+            assert min(b - a for a, b in pairwise(turns_at)) >= long_frames.PAUSE_TURNS - 1, turns_at
+
+    run(main())
 
 
 def test_a_frame_of_the_greatest_size_passes_and_a_larger_one_ends_the_link() -> None:
