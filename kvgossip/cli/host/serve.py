@@ -294,6 +294,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     from kvgossip.runtime.measuring.log import Log, LogHandler
     from kvgossip.runtime.node import Node
     from kvgossip.runtime.settings import SettingsError
+    from kvgossip.store.rocks.priority import lower_background_priority
 
     asked_to_stop = asyncio.Event()  # an operator can set it too, over HTTP
     loop = asyncio.get_running_loop()
@@ -331,6 +332,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     except (SettingsError, StoreError) as error:
         log.close()
         raise CommandError(str(error)) from None
+    lower_background_priority()
     await ports.serve(node)
     freeze_what_started()
     telling = asyncio.create_task(print_when_ready(node))

@@ -1,7 +1,9 @@
 """``kvgossip serve``: one line when ready, an orderly end, and clear words when it cannot start."""
 
+import os
 import signal
 import socket
+import sys
 import time
 from pathlib import Path
 
@@ -10,6 +12,7 @@ import pytest
 from kvgossip.cli.demo.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.store.rocks.priority import NICE_INCREMENT
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
 pytestmark = pytest.mark.long
@@ -52,6 +55,18 @@ def test_a_signal_stops_it_in_order_and_nothing_is_lost(
         url = url_of(line)
         assert main(["get", "k", "--url", url]) == ExitCode.OK
         assert capfd.readouterr().out == "kept"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a nice value for each thread")
+def test_flushes_and_compactions_alone_run_at_a_lower_priority(tmp_path: Path) -> None:
+    with command("serve", *ANYWHERE, "--data-dir", tmp_path / "data") as process:
+        read_until(process, " is ready: ")
+        lowered = {
+            (thread / "comm").read_text().strip(): nice
+            for thread in Path(f"/proc/{process.pid}/task").iterdir()
+            if (nice := os.getpriority(os.PRIO_PROCESS, int(thread.name))) != os.nice(0)
+        }
+    assert lowered == dict.fromkeys(("rocksdb:low", "rocksdb:high"), os.nice(0) + NICE_INCREMENT)
 
 
 def test_a_second_signal_ends_it_at_once() -> None:
