@@ -17,7 +17,7 @@ from bench.filled import fill_directory, name_of
 from bench.http_load import Connection, at_rate, connections
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
-TARGETS = {"complete_s": 20.0, "source_get_p99_ms": 20.0}
+TARGETS = {"complete_s": 20.0, "source_get_p99_ms": 10.0}
 GET_RATE_HZ = 200.0
 COMPLETE_TIMEOUT_S = 300.0
 
@@ -49,7 +49,8 @@ def main(arguments: list[str]) -> None:
         for _ in range(options.runs):
             figures = run(None)
             if options.before is not None:
-                figures["complete_s_before"] = run(options.before)["complete_s"]
+                was = run(options.before)
+                figures |= {f"{name}_before": was[name] for name in TARGETS}
                 figures["complete_to_before"] = figures["complete_s"] / figures["complete_s_before"]
             runs.append(figures)
     write_result("join", {"entries": options.entries, "value_bytes": 100}, runs, TARGETS)

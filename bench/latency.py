@@ -4,6 +4,10 @@ One node, pinned to one core with all of its threads; the generator is on the ot
 the greatest rate of the moment, and then sends half of it, open loop: a request is late from the moment that
 it is due. Syncs are slowed by strace, which holds the thread that calls fdatasync and no other; then writes
 are a tenth of the load, on connections of their own.
+
+The generator looks at the clock so often that its core never rests. A host that limits the CPU time of a
+virtual machine then pauses all of it, which shows as steal time. So PUTs are measured a second time with a
+relaxed generator, whose own lateness counts against the node.
 """
 
 import argparse
@@ -11,6 +15,8 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
 from random import Random
 
 from bench.environment import Figures, percentile, write_result
@@ -20,7 +26,8 @@ from bench.peer_servers import CONNECTIONS, GENERATOR_CORE, LOADS, SERVER_CORE, 
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
 SLOW_SYNC_MS = 20
-TARGETS = {"get_p99_ms": 2.0, "put_p99_ms": 10.0, "slow_sync_get_p99_ms": 5.0}
+RELAXED_PAUSE_S = 0.0007
+TARGETS = {"get_p99_ms": 2.0, "put_p99_ms": 10.0, "relaxed_put_p99_ms": 10.0, "slow_sync_get_p99_ms": 5.0}
 _GET = b"GET /v1/kv/%b HTTP/1.1\r\nHost: n\r\n\r\n"
 _PUT = (
     b"PUT /v1/kv/%b HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % (b"%b", VALUE_BYTES)
@@ -63,10 +70,13 @@ def measure_run(node: NodeProcess, keys: int, seconds: int, seed: int) -> Figure
     figures: Figures = {}
     with started(node, []):
         rates = {load.name: measure(SERVERS[0], node.api, load, keys, seconds=2)["per_s"] for load in LOADS}
-        for name, request, statuses in (("get", get, [b"200"]), ("put", put, [b"204"])):
-            flow = Flow(name, rates[name] / 2, CONNECTIONS, request, statuses)
-            figures[f"{name}_rate_hz"] = flow.rate_hz
-            figures |= summary(name, run_flows(node.api, [flow], seconds)[name])
+        gets = Flow("get", rates["get"] / 2, CONNECTIONS, get, [b"200"])
+        puts = Flow("put", rates["put"] / 2, CONNECTIONS, put, [b"204"])
+        for flow in (gets, puts, replace(puts, name="relaxed_put", pause_s=RELAXED_PAUSE_S)):
+            stolen_ms = read_steal_ms()
+            figures[f"{flow.name}_rate_hz"] = flow.rate_hz
+            figures |= summary(flow.name, run_flows(node.api, [flow], seconds)[flow.name])
+            figures[f"{flow.name}_steal_ms"] = read_steal_ms() - stolen_ms
     fault = f"inject=fdatasync:delay_enter={SLOW_SYNC_MS * 1_000}"
     slow = ["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", fault]
     with started(node, slow):
@@ -89,6 +99,15 @@ def summary(name: str, latencies_ms: list[float]) -> Figures:
         f"{name}_p999_ms": percentile(latencies_ms, 0.999),
         f"{name}_max_ms": max(latencies_ms),
     }
+
+
+def read_steal_ms() -> float:
+    """How long the host has withheld the node's core so far (``proc_stat(5)``)."""
+    for line in Path("/proc/stat").read_text().splitlines():
+        name, *ticks = line.split()
+        if name == f"cpu{SERVER_CORE}":
+            return int(ticks[7]) * 1_000 / os.sysconf("SC_CLK_TCK")
+    raise RuntimeError(f"/proc/stat has no core {SERVER_CORE}")
 
 
 @contextmanager

@@ -31,6 +31,8 @@ class Flow:
     connections: int
     request: Callable[[int], bytes]
     statuses: Sequence[bytes]
+    pause_s: float = PAUSE_S
+    """A longer pause leaves the core idle, but requests are sent and responses noticed that much later."""
 
 
 class _Connection(asyncio.Protocol):
@@ -115,7 +117,7 @@ async def _run_flow(address: str, flow: Flow, seconds: float, latencies_ms: list
         while sent < due and idle:
             idle.popleft().send(flow.request(sent), started_s + sent / flow.rate_hz)
             sent += 1
-        sleep(PAUSE_S)
+        sleep(flow.pause_s)
         await asyncio.sleep(0)
     for connection in opened:
         connection.close()

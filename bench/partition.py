@@ -4,7 +4,8 @@ The experiment is that of ``kvgossip bench partition`` (``kvgossip/cli/bench/exp
 adds what needs a checkout: partitions by packet filter, sweeps, comparisons with other code, result files,
 and the exact arrival time of every write from the nodes' traces. The residue is the share of what the nodes
 lacked at the heal that they cannot read yet. Traffic is the uncompressed payload of all messages between
-nodes, including membership, from the heal to convergence.
+nodes, including membership, from the heal to convergence. Client latencies cover the whole run, except for
+``heal_read_*``, which cover the reads that began between the heal and convergence.
 """
 
 import argparse
@@ -27,18 +28,22 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.model.dot import Dot
 
 TARGETS = {"converged_s": 1.5, "client_errors": 0.0}
-TARGET_OF_MANY = {"payload_ratio": 2.0}
+TARGET_OF_MANY = {"payload_ratio": 2.0, "read_p99_ms": 25.0, "heal_read_p99_ms": 25.0}
 """For thousands of entries that differ. A few cost little more than membership and the rumors under way."""
 MANY = 1_000
 VALUE_BYTES = 100
 MARGIN_S = 2.0
 """Longer than the second after which a node flushes its trace."""
+HEAL_SPAN_S_MIN = 0.2
+"""A very short heal may see no read, so the reads of at least this long count."""
 RESIDUE_POINTS = 60
 _OF_CLIENTS = (
     *("reads", "read_p50_ms", "read_p99_ms"),
     *("writes", "write_p50_ms", "write_p99_ms"),
     "client_errors",
 )
+_COMPARED = ("converged_s", "read_p99_ms", "heal_read_p99_ms")
+"""What ``--before`` keeps of the other checkout."""
 
 SWEEPS: dict[str, list[dict[str, Any]]] = {
     "nodes": [{"nodes": nodes} for nodes in (3, 5, 9, 15)],
@@ -103,7 +108,7 @@ def measure_runs(setting: Setting, count: int, before: Path | None) -> tuple[lis
         figures, series = asyncio.run(measure(setting, Random(seed)))
         if before is not None:
             was, _ = asyncio.run(measure(setting, Random(seed), before))
-            figures["converged_s_before"] = was["converged_s"]
+            figures |= {f"{name}_before": was[name] for name in _COMPARED}
             figures["converged_to_before"] = figures["converged_s"] / was["converged_s"]
         runs.append(figures)
         print(
@@ -181,6 +186,9 @@ def _arrivals_s(bed: Testbed, outcome: Outcome) -> list[float]:
 
 def _figures(outcome: Outcome, arrivals_s: list[float]) -> Figures:
     common = figures_of(outcome)
+    healed_at_s = outcome.healed_at_s
+    ended_at_s = healed_at_s + max(outcome.converged_s, HEAL_SPAN_S_MIN)
+    healing_ms = outcome.reads.latencies_between_ms(healed_at_s, ended_at_s)
     return {
         "differing": float(common["differing_keys"]),
         "wrong": float(common["wrong_keys"]),
@@ -197,6 +205,9 @@ def _figures(outcome: Outcome, arrivals_s: list[float]) -> Figures:
             for (unit, kind), count in sorted(outcome.sent.items())
         },
         **{name: float(common[name]) for name in _OF_CLIENTS},
+        "heal_reads": float(len(healing_ms)),
+        "heal_read_p50_ms": percentile(healing_ms, 0.50),
+        "heal_read_p99_ms": percentile(healing_ms, 0.99),
     }
 
 
