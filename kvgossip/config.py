@@ -102,10 +102,11 @@ class Tuning:
     """
 
     batch_rows_max: int = 512
-    """The maximum number of entries in a batch.
+    """The maximum number of entries in a batch. Anti-entropy sends a batch in up to two messages, and the
+    backlog of a returning peer in up to four, as long as each can hold 128 entries.
 
     Raise it to transfer many small entries with fewer messages and commits. A node serves no requests while
-    it merges a batch, and several batches can arrive together, so latency increases.
+    it reads or merges a message, so latency increases.
     """
 
     inline_bytes_max: int = 64 << 10
@@ -298,7 +299,8 @@ class Tuning:
 
     exchange_requests_max: int = 32
     """The upper limit on outstanding requests in one anti-entropy round, including those whose responses are
-    not yet on disk. Within it, a round allows one request per 4 ms of round-trip time, and at least eight.
+    not yet on disk. Within it, a round allows one request per 4 ms of round-trip time, and at least eight,
+    or sixteen if one node has thousands of entries more than the other.
 
     Lower it below eight so that repair leaves more processor time to clients; repair then takes longer.
     Raising it helps only with round trips far above 130 ms.

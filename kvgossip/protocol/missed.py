@@ -8,6 +8,9 @@ The pushes in flight and their size follow a window (``protocol/window.py``). Af
 an empty push follows them as a probe. The peer acknowledges in order, so the pushes are lost only if the
 probe is acknowledged before them.
 
+Each batch of a large backlog is split into several pushes (``protocol/repair_batch.py``). That many more may
+be in flight, so a round trip carries as much as it would with whole batches.
+
 A peer often counts as live before there is a link to it, so lost pushes are sent again when the peer is
 heard. After ``TRIES_MAX`` tries in a row without an acknowledgment, the rest is left to anti-entropy.
 """
@@ -21,6 +24,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.backlog import SLOW_BYTES_PER_MS, PushTimer
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.repair_batch import backlog_parts
 from kvgossip.protocol.window import Window
 from kvgossip.wire.messages import MISSED_NOTE, Carried, RumorAnswer, RumorPush
 
@@ -62,6 +66,9 @@ class Missed:
         self._pushes: dict[int, _Push] = {}
         """Those that are unanswered, by sequence."""
         self._last_probe = 0
+        self._parts = backlog_parts(tuning)
+        self._part_count = 1
+        """The number of pushes into which each batch of this backlog is split."""
         self._is_much = False
         self._holds_exchanges = False
         self._tries_left = 0
@@ -97,6 +104,7 @@ class Missed:
         self._holds_exchanges = self._is_much and self._has_answered
         if self._holds_exchanges:
             self.busy_until_ms = now_ms + LINK_MS
+        self._part_count = self._parts.per_batch if len(latest) > self._parts.rows_max else 1
         self._unsent, self._has_answered = deque(latest), False
         self._send(now_ms)
 
@@ -142,7 +150,7 @@ class Missed:
         self._hold_exchanges()
 
     def check_invariants(self) -> None:
-        assert len(self._pushes) <= DISTANT_PUSHES_MAX
+        assert len(self._pushes) <= DISTANT_PUSHES_MAX * self._part_count
         assert len(self) <= self._tuning.rumors_hot_max
 
     def _send(self, now_ms: int) -> None:
@@ -167,7 +175,7 @@ class Missed:
     def _has_room(self) -> bool:
         if not self._has_answered:
             return not self._pushes
-        pushes_max = DISTANT_PUSHES_MAX if self._window.is_distant else PUSHES_MAX
+        pushes_max = (DISTANT_PUSHES_MAX if self._window.is_distant else PUSHES_MAX) * self._part_count
         return len(self._pushes) < pushes_max and self._bytes_in_flight() < self._window.size
 
     def _next_push(self, now_ms: int) -> _Push:
@@ -175,7 +183,7 @@ class Missed:
         bytes_max = min(self._tuning.batch_bytes_max, self._window.size // 2)
         entries: list[Carried] = []
         size = 0
-        while self._unsent and len(entries) < self._tuning.batch_rows_max and size < bytes_max:
+        while self._unsent and len(entries) < self._parts.rows_max and size < bytes_max:
             entries.append(entry := self._unsent.popleft())
             size += len(entry.key) + len(entry.data)
         return _Push(entries, size, now_ms)

@@ -14,6 +14,7 @@ from kvgossip.model.ids import Key
 from kvgossip.protocol.exchanges.flight import NONE_HELD, Held
 from kvgossip.protocol.exchanges.range_view import RangeView
 from kvgossip.protocol.exchanges.ranges import Range, pack_pairs
+from kvgossip.protocol.repair_batch import exchange_parts
 from kvgossip.store.base import Store
 from kvgossip.wire.messages import Carried, Compare, Fetch, Give, Offer
 
@@ -158,7 +159,7 @@ class Agenda:
         entries: list[Carried] = []
         offers: list[Offer] = []
         size = later_count = 0
-        rows_max = self._tuning.batch_rows_max
+        rows_max = exchange_parts(self._tuning).rows_max
         together, is_full = READ_FIRST, False
         while not is_full and (keys := self._next_keys_to_give()):
             for item in self._load(list(islice(keys, min(together, rows_max - len(entries))))):

@@ -32,6 +32,7 @@ from kvgossip.protocol.exchanges.ranges import (
 from kvgossip.protocol.exchanges.withholding import IsFull, Withholding
 from kvgossip.protocol.missed import bytes_of
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.repair_batch import exchange_parts
 from kvgossip.store.base import Store, TreePlace
 from kvgossip.wire.messages import (
     Carried,
@@ -89,7 +90,7 @@ class _Session:
 class _Parcel:
     """Entries of one answer, closed at the limits of a batch."""
 
-    tuning: Tuning
+    rows_max: int
     bytes_max: int
     entries: list[Carried] = field(default_factory=list)
     offers: list[Offer] = field(default_factory=list)
@@ -106,7 +107,7 @@ class _Parcel:
         """Returns how many were added."""
         carried = [item for item in items if isinstance(item, Carried)]
         size = self.size + bytes_of(carried)
-        has_room = len(self.entries) + len(items) <= self.tuning.batch_rows_max and not self.is_full
+        has_room = len(self.entries) + len(items) <= self.rows_max and not self.is_full
         if has_room and len(carried) == len(items) and size < self.bytes_max:  # nearly always
             self.entries += carried
             self.size = size
@@ -132,7 +133,7 @@ class _Parcel:
     def is_full(self) -> bool:
         return (
             self.size >= self.bytes_max
-            or len(self.entries) >= self.tuning.batch_rows_max
+            or len(self.entries) >= self.rows_max
             or len(self.offers) >= OFFERS_MAX
         )
 
@@ -344,9 +345,9 @@ class ExchangeAnswers:
 
     # -- answers
 
-    def _parcel_for(self, request: Compare | Fetch) -> _Parcel:
+    def _parcel_for(self, request: Compare | Fetch, *, rows_max: int) -> _Parcel:
         bytes_max = self._tuning.batch_bytes_max
-        return _Parcel(self._tuning, min(request.bytes_max or bytes_max, bytes_max))
+        return _Parcel(rows_max, min(request.bytes_max or bytes_max, bytes_max))
 
     def _compare(self, view: RangeView, request: Compare) -> Compared:
         if len(request.children) + len(request.rows) > COMPARED_RANGES_MAX:
@@ -355,7 +356,7 @@ class ExchangeAnswers:
         for described in request.children:
             r = checked_range(described.prefix, described.bits)
             differing += [child for child, _ in view.differing_children(r, described.fingerprints)]
-        parcel = self._parcel_for(request)
+        parcel = self._parcel_for(request, rows_max=self._tuning.batch_rows_max)
         lacked: list[int] = []
         earlier: list[int] = []
         for beside in view.lay_beside(request.rows):
@@ -399,7 +400,7 @@ class ExchangeAnswers:
         lacked += sorted(h for h, there in theirs.items() if len(mine.get(h, {})) < len(there))
 
     def _fetch(self, request: Fetch) -> Fetched:
-        parcel = self._parcel_for(request)
+        parcel = self._parcel_for(request, rows_max=exchange_parts(self._tuning).rows_max)
         after: Key | None = Key(request.after) if request.after else None
         ranges = unpack_pairs(request.ranges)
         if len(ranges) > FETCH_WEIGHT_MAX:
@@ -407,7 +408,7 @@ class ExchangeAnswers:
         for index, (first, last) in enumerate(ranges):
             at = first
             while True:
-                rows_max = self._tuning.batch_rows_max + 1 - len(parcel.entries)  # one more shows a rest
+                rows_max = parcel.rows_max + 1 - len(parcel.entries)  # one more shows a rest
                 rows_max = min(rows_max, parcel.bytes_max // SCANNED_ROW_BYTES + 2)
                 rows = self._store.scan_places(at, last, rows_max=rows_max, after=after)
                 added_count = self._fill(parcel, rows)
@@ -429,7 +430,7 @@ class ExchangeAnswers:
         """
         added_count, together = 0, READ_FIRST
         while added_count < len(rows) and not parcel.is_full:
-            end = added_count + min(together, self._tuning.batch_rows_max - len(parcel.entries))
+            end = added_count + min(together, parcel.rows_max - len(parcel.entries))
             added_count += parcel.add_until_full(self._load([key for _, key in rows[added_count:end]]))
             together *= 2
         return added_count

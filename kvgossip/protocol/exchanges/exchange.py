@@ -225,7 +225,8 @@ class Exchange:
             self._end(Phase.PUT_OFF)
             return
         with self._broken_by_errors():
-            self._flight.take_opened(link, now_ms)
+            lacked_count = abs(opened.row_count - self._snapshot.row_count)
+            self._flight.take_opened(link, now_ms, lacked_count=lacked_count)
             self._take_opened(opened)
             self._advance(now_ms)
 

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.exchanges.window import LOCAL_REQUESTS, UNLIMITED, PeerLink, Reservation, Window
+from kvgossip.protocol.exchanges.window import UNLIMITED, PeerLink, Reservation, Window
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import (
     ClockShare,
@@ -111,7 +111,7 @@ class Flight:
     def is_full(self) -> bool:
         if len(self._requests) >= self.window.requests_max or not self.window.has_room:
             return True
-        return sum(request.is_merging for request in self._requests.values()) >= LOCAL_REQUESTS
+        return sum(request.is_merging for request in self._requests.values()) >= self.window.local_requests
 
     @property
     def is_comparing(self) -> bool:
@@ -137,10 +137,11 @@ class Flight:
             bandwidth = self.window.bandwidth
             self._expect_fetching(now_ms if bandwidth is None else max(now_ms, bandwidth.sent.paid_ms))
 
-    def take_opened(self, link: PeerLink, now_ms: int) -> None:
-        """The opening was answered."""
+    def take_opened(self, link: PeerLink, now_ms: int, *, lacked_count: int) -> None:
+        """The opening was answered. One side lacks at least ``lacked_count`` entries."""
         opening = self._requests.pop(OPENING_SEQUENCE)
-        self.window = Window(self._tuning, link, round_trip_ms=now_ms - opening.sent_ms)
+        round_trip_ms = now_ms - opening.sent_ms
+        self.window = Window(self._tuning, link, round_trip_ms=round_trip_ms, lacked_count=lacked_count)
         self._note_answer(now_ms)
 
     def take_answered(self, answer: ExchangeAnswer, now_ms: int) -> Request | None:

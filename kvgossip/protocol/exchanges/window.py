@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 from kvgossip.config import Tuning
 from kvgossip.protocol.bandwidth import Bandwidth
+from kvgossip.protocol.repair_batch import exchange_parts
 from kvgossip.wire.messages import Compare, Compared, ExchangeMessage, Fetch, Fetched, Give
 
 WINDOW_BYTES_MIN = 32 << 10
@@ -34,8 +35,8 @@ BATCHES_PER_WINDOW = 4
 """Under a bandwidth limit, this is also the least number of batches per second."""
 BATCH_BYTES_MIN = 2 << 10
 LOCAL_REQUESTS = 8
-"""Enough on a local network, where more only delay the node's clients. No more than this many responses wait
-for their merge on any link."""
+"""Enough on a local network, where more only delay the node's clients. A large transfer has this many whole
+batches in flight (``protocol/repair_batch.py``)."""
 ROUND_TRIP_MS_PER_REQUEST = 4
 FULL_BATCH_REQUESTS = 12
 """The limit for a peer that always responds with full batches."""
@@ -69,8 +70,12 @@ class Reservation:
 class Window:
     """Sizes and paces the ``Compare``, ``Fetch`` and ``Give`` requests of one session."""
 
-    def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int) -> None:
-        """``round_trip_ms``: how long the opening took."""
+    def __init__(self, tuning: Tuning, link: PeerLink, *, round_trip_ms: int, lacked_count: int = 0) -> None:
+        """``round_trip_ms``: how long the opening took. ``lacked_count``: how many entries one side lacks at
+        least."""
+        is_large = link.sizes_responses and lacked_count > LOCAL_REQUESTS * tuning.batch_rows_max
+        self.local_requests = LOCAL_REQUESTS * (exchange_parts(tuning).per_batch if is_large else 1)
+        """How many requests a local network takes, and how many responses may wait for their merge."""
         self._tuning = tuning
         self._sizes_responses = link.sizes_responses
         self.bandwidth = link.bandwidth
@@ -86,7 +91,7 @@ class Window:
 
     @property
     def requests_max(self) -> int:
-        allowed = max(LOCAL_REQUESTS, self._round_trip_ms // ROUND_TRIP_MS_PER_REQUEST)
+        allowed = max(self.local_requests, self._round_trip_ms // ROUND_TRIP_MS_PER_REQUEST)
         if not self._sizes_responses:
             allowed = min(allowed, FULL_BATCH_REQUESTS)
         return min(allowed, self._tuning.exchange_requests_max)
