@@ -1,0 +1,46 @@
+"""Test suites and programs that others wrote for Redis, run against kvgossip's Redis port.
+
+``make test-redis`` runs them all. Each test starts its own nodes, and installs what it needs on first use
+(see ``installation``). To run one suite, or one unit of Valkey's suite:
+
+    python -m pytest -m redis tests/redis_suites/test_django.py
+    python -m pytest -m redis 'tests/redis_suites/test_valkey.py::test_unit_passes[type/hash]'
+
+``REDIS_SUITES_SERVER=HOST:PORT`` points the tests at a server that is already running: a node under a
+debugger, or a real Redis, to tell a bug in kvgossip from a bug in a test. **The tests delete all keys on that
+server**, so a node needs ``--redis-flush``, and they must run without ``-n``. Tests that use two nodes
+connect to it twice. The failover test ignores the variable.
+"""
+
+import os
+from collections.abc import Callable
+
+import pytest
+
+from tests.faults.conftest import MakeCluster, make_cluster, need
+from tests.redis_suites.servers import Server, start_with_redis_ports
+
+__all__ = ["make_cluster"]
+
+MakeServers = Callable[[int], list[Server]]
+
+
+@pytest.fixture
+def make_servers(make_cluster: MakeCluster) -> MakeServers:
+    """Start an empty cluster with that many nodes, and return their Redis ports."""
+    need("redis-cli")
+
+    def make(count: int) -> list[Server]:
+        if address := os.environ.get("REDIS_SUITES_SERVER"):
+            server = Server(address)
+            server.call("FLUSHALL")
+            return [server] * count
+        return start_with_redis_ports(make_cluster(count, flags=["--redis-flush"]))
+
+    return make
+
+
+@pytest.fixture
+def server(make_servers: MakeServers) -> Server:
+    """The Redis port of a single empty node."""
+    return make_servers(1)[0]

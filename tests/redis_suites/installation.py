@@ -1,0 +1,151 @@
+"""Installs the third-party suites and programs, at pinned versions, into a cache outside the repository.
+
+The cache is ``kvgossip/redis-suites`` in ``$XDG_CACHE_HOME`` or ``~/.cache``, and may be deleted at any time.
+The name of each folder in it includes a hash of the pins, so changing a version installs that part again.
+Packages come from wherever pip, npm, apt and micromamba are configured to get them; ``$DEBIAN_MIRROR``
+overrides apt's mirror. If something cannot be installed, the test is skipped, or fails with ``CI=true``.
+"""
+
+import fcntl
+import os
+import shutil
+import subprocess
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from pathlib import Path
+
+from tests.clients.environments import Environment
+from tests.faults.conftest import cannot_run, need
+
+HERE = Path(__file__).parent
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kvgossip" / "redis-suites"
+TIMEOUT_S = 600
+
+PYTHON = "python=3.13"  # Django 6 does not run on 3.11, the oldest Python that kvgossip supports
+TRAEFIK = "traefik=3.7.1"
+NODE_PACKAGES = (
+    "express@5.3.0",
+    "express-session@1.19.0",
+    "redis@6.4.0",
+    "connect-redis@9.0.0",
+    "ioredis@6.2.0",
+    "connect-redis-8@npm:connect-redis@8.1.0",  # the last release that supports ioredis
+)
+DEBIAN_RELEASE = "trixie"
+DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+VALKEY_ARCHIVE = "valkey_8.1.1+dfsg1.orig.tar.xz"  # the same file in every Debian revision of 8.1.1
+
+
+def python_environment() -> Environment:
+    """A Python with the packages of ``lists/requirements.txt``."""
+    requirements = HERE / "lists" / "requirements.txt"
+
+    def install(folder: Path) -> None:
+        _install_from_conda_forge(folder, PYTHON, "pip")
+        _run(folder / "bin/python", "-m", "pip", "install", "--no-compile", "--requirement", requirements)
+
+    return Environment(_cached("python", [PYTHON, requirements.read_text()], install))
+
+
+def python_tests(package: str) -> Path:
+    """The ``tests`` folder from the source distribution of a package in ``python_environment``."""
+    environment = python_environment()
+
+    def install(folder: Path) -> None:
+        environment.unpack_source(package, "tests").rename(folder)
+
+    return _cached(f"{package}-tests", [environment.version(package)], install) / "tests"
+
+
+def node_modules() -> Path:
+    """The folder that holds ``NODE_PACKAGES``."""
+    need("node", "npm")
+
+    def install(folder: Path) -> None:
+        _run(
+            "npm",
+            "install",
+            "--prefix",
+            folder,
+            "--no-fund",
+            "--no-audit",
+            "--ignore-scripts",
+            *NODE_PACKAGES,
+        )
+
+    return _cached("node", NODE_PACKAGES, install) / "node_modules"
+
+
+def traefik() -> Path:
+    """The Traefik executable."""
+    folder = _cached("traefik", [TRAEFIK], lambda folder: _install_from_conda_forge(folder, TRAEFIK))
+    return folder / "bin/traefik"
+
+
+def valkey_tests() -> Path:
+    """The ``tests`` folder from Debian's source package of Valkey."""
+
+    def install(folder: Path) -> None:
+        downloads = folder / "downloads"
+        _download_debian_source(downloads, "valkey")
+        _run("tar", "-xf", downloads / VALKEY_ARCHIVE, "-C", folder, "--strip-components=1")
+        shutil.rmtree(downloads)
+
+    return _cached("valkey", [VALKEY_ARCHIVE], install) / "tests"
+
+
+def _cached(name: str, pins: Sequence[str], install: Callable[[Path], None]) -> Path:
+    """Have ``install`` create a folder, unless it is already there. Parallel workers wait for each other."""
+    folder = CACHE / f"{name}-{sha256(' '.join(pins).encode()).hexdigest()[:12]}"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / ".ready").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            install(folder)
+            (folder / ".ready").touch()
+    return folder
+
+
+def _install_from_conda_forge(folder: Path, *packages: str) -> None:
+    need("micromamba")
+    channel = ("--override-channels", "--channel", "conda-forge")
+    with (CACHE / "micromamba.lock").open("w") as lock:  # concurrent runs would share a package cache
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        _run("micromamba", "create", "--yes", "--quiet", "--prefix", folder, *channel, *packages)
+
+
+def _download_debian_source(folder: Path, package: str) -> None:
+    """Download a source package with a private apt state, so that root is not needed."""
+    need("apt-get", "xz")
+    (folder / "lists/partial").mkdir(parents=True)
+    sources = folder / "sources.list"
+    sources.write_text(f"deb-src [signed-by={DEBIAN_KEYRING}] {_debian_mirror()} {DEBIAN_RELEASE} main\n")
+    apt = [
+        "apt-get",
+        f"-oDir::Etc::SourceList={sources}",
+        f"-oDir::Etc::SourceParts={os.devnull}",
+        f"-oDir::State::Lists={folder / 'lists'}",
+        f"-oDir::Cache={folder}",
+        "-oAcquire::Retries=3",
+    ]
+    _run(*apt, "update", "--error-on=any")
+    _run(*apt, "source", "--download-only", package, cwd=folder)
+
+
+def _debian_mirror() -> str:
+    if mirror := os.environ.get("DEBIAN_MIRROR"):
+        return mirror
+    mirrors = _run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
+    if not mirrors:
+        cannot_run("apt knows no Debian mirror; run apt-get update, or set DEBIAN_MIRROR")
+    return mirrors[0]
+
+
+def _run(*command: str | Path, cwd: Path | None = None) -> str:
+    done = subprocess.run(
+        command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+    if done.returncode != 0:
+        cannot_run(f"{' '.join(map(str, command))} failed: {done.stdout[-1_000:]}\n{done.stderr[-2_000:]}")
+    return done.stdout

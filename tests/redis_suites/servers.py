@@ -1,0 +1,53 @@
+"""The Redis ports of real nodes, and commands sent to them with ``redis-cli``."""
+
+import subprocess
+from dataclasses import dataclass
+
+from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
+
+TIMEOUT_S = 120
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """A server that speaks the Redis protocol at ``address``, which is HOST:PORT."""
+
+    address: str
+
+    @property
+    def host(self) -> str:
+        return self.address.rpartition(":")[0]
+
+    @property
+    def port(self) -> str:
+        return self.address.rpartition(":")[2]
+
+    @property
+    def url(self) -> str:
+        return f"redis://{self.address}"
+
+    def call(self, *arguments: str) -> list[str]:
+        """Run ``redis-cli`` and return its lines: one for each element of the reply, empty for null."""
+        return self.run("redis-cli", "-e", *arguments)
+
+    def run(self, program: str, *arguments: str) -> list[str]:
+        """Run one of Redis's tools. Assert that it reports no error or warning, and return its lines."""
+        done = subprocess.run(
+            [program, "-h", self.host, "-p", self.port, *arguments],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+        )
+        assert (done.returncode, done.stderr) == (0, ""), f"{done.stdout[-2_000:]}\n{done.stderr[-2_000:]}"
+        return done.stdout.splitlines()
+
+
+def start_with_redis_ports(cluster: LocalCluster) -> list[Server]:
+    """Give each node a Redis port, start the cluster, and wait until it is ready."""
+    addresses = free_addresses(len(cluster.nodes))
+    for node, address in zip(cluster.nodes, addresses, strict=True):
+        node.command += ["--redis-listen", address]
+    cluster.start()
+    cluster.wait_ready(TIMEOUT_S)
+    return [Server(address) for address in addresses]

@@ -1,0 +1,78 @@
+"""Traefik's Redis provider, which rereads its routes only when a keyspace notification arrives."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+
+import pytest
+
+from kvgossip.cli.demo.local_cluster import free_addresses
+from tests.faults.calls import until
+from tests.redis_suites.conftest import MakeServers
+from tests.redis_suites.installation import traefik
+from tests.redis_suites.sites import TIMEOUT_S, Visitor, serving
+
+pytestmark = pytest.mark.redis
+
+SERVICE_URL = "traefik/http/services/shop/loadbalancer/servers/0/url"
+
+
+@contextmanager
+def backend(name: str) -> Iterator[str]:
+    """Run a web server that responds with its name, and yield its URL."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(name.encode())
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def route(name: str) -> dict[str, str]:
+    router = f"traefik/http/routers/{name}"
+    return {f"{router}/rule": f"Path(`/{name}`)", f"{router}/service": "shop"}
+
+
+def test_traefik_reads_routes_at_one_node_and_follows_changes_made_at_another(
+    make_servers: MakeServers,
+) -> None:
+    executable = traefik()
+    watched, written = make_servers(2)
+    (proxy,) = free_addresses(1)
+    command = [
+        executable,
+        f"--entrypoints.web.address={proxy}",
+        f"--providers.redis.endpoints={watched.address}",
+        "--providers.providersthrottleduration=100ms",
+        "--global.checknewversion=false",
+        "--global.sendanonymoususage=false",
+        "--log.level=INFO",
+    ]
+
+    def write(settings: dict[str, str]) -> None:
+        assert written.call("MSET", *(word for pair in settings.items() for word in pair)) == ["OK"]
+
+    def wait_for(path: str, status: int, body: str) -> None:
+        claim = f"{path} responds with {status} {body!r}"
+        until(lambda: Visitor().request(proxy, path) == (status, body), claim, TIMEOUT_S)
+
+    with backend("blue") as blue, backend("green") as green:
+        settings = {SERVICE_URL: blue, **route("cart")}
+        write(settings)
+        until(lambda: watched.call("EXISTS", *settings) == ["3"], "the route has replicated", TIMEOUT_S)
+        with serving(proxy, command):
+            wait_for("/cart", 200, "blue")
+            write({SERVICE_URL: green})
+            wait_for("/cart", 200, "green")
+            write(route("search"))
+            wait_for("/search", 200, "green")
+            assert written.call("DEL", *route("cart")) == ["2"]
+            wait_for("/cart", 404, "404 page not found\n")

@@ -1,0 +1,61 @@
+"""Valkey's own Tcl tests, for the units that cover kvgossip's commands."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from kvgossip.cli.demo.local_cluster import free_addresses
+from tests.faults.conftest import need
+from tests.redis_suites.conftest import MakeServers
+from tests.redis_suites.installation import valkey_tests
+from tests.redis_suites.runs import Result, check_suite, read_list, run_to_end
+from tests.redis_suites.servers import Server
+
+pytestmark = pytest.mark.redis
+
+PASSED_BY_UNIT = {
+    "type/string": 64,
+    "type/incr": 29,
+    "expire": 59,
+    "keyspace": 40,
+    "scan": 16,
+    "protocol": 19,
+    "quit": 3,
+    "multi": 16,
+    "type/hash": 71,
+    "type/set": 67,
+    "pubsub": 12,
+}
+EXCLUDED_TAGS = "-slow -needs:debug -needs:repl -needs:reset -needs:config-maxmemory"
+RUNNER_PORTS = 32
+"""The runner listens for its worker on the first free one of this many ports below ``--baseport``."""
+FAILURE = re.compile(r"^\[(?:err|exception|TIMEOUT)\]: (.*?)(?=^\[|^ +The End$|\Z)", re.MULTILINE | re.DOTALL)
+
+
+def test_the_units_add_up_to_396_tests() -> None:
+    assert sum(PASSED_BY_UNIT.values()) == 396
+
+
+@pytest.mark.parametrize("unit", PASSED_BY_UNIT)
+def test_unit_passes(unit: str, make_servers: MakeServers, tmp_path: Path) -> None:
+    need("tclsh")
+    shutil.copytree(valkey_tests(), tmp_path / "tests")  # the runner writes to tests/tmp, and empties it
+    skipped = [*read_list("valkey-unsupported.txt"), *read_list("valkey-by-design.txt")]
+    (tmp_path / "skipped.txt").write_text("\n".join(skipped))
+
+    def run(server: Server) -> Result:
+        free_port = int(free_addresses(1)[0].rpartition(":")[2])
+        command = [
+            *("tclsh", "tests/test_helper.tcl", "--single", f"unit/{unit}"),
+            *("--host", server.host, "--port", server.port, "--baseport", str(free_port + RUNNER_PORTS)),
+            *("--clients", "1", "--durable", "--singledb", "--ignore-encoding", "--ignore-digest"),
+            *("--tags", EXCLUDED_TAGS, "--skipfile", "skipped.txt"),
+            *("--timeout", "120"),  # without progress; it then names the test that hangs
+        ]
+        exit_code, output = run_to_end(command, cwd=tmp_path)
+        failures = [failure.strip() for failure in FAILURE.findall(output)]
+        return Result(exit_code, output, output.count("\n[ok]: "), failures)
+
+    check_suite(run, make_servers, expected=PASSED_BY_UNIT[unit])
