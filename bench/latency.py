@@ -16,13 +16,15 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 
 from bench.environment import Figures, percentile, write_result
 from bench.filled import VALUE_BYTES, fill_directory, name_of
 from bench.open_loop import Flow, run_flows
-from bench.peer_servers import CONNECTIONS, GENERATOR_CORE, LOADS, SERVER_CORE, SERVERS, measure
+from bench.peer_servers import GENERATOR_CORE, SERVER_CORE
+from bench.wrk import CONNECTIONS, max_rate
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
 SLOW_SYNC_MS = 20
@@ -69,7 +71,8 @@ def measure_run(node: NodeProcess, keys: int, seconds: int, seed: int) -> Figure
 
     figures: Figures = {}
     with started(node, []):
-        rates = {load.name: measure(SERVERS[0], node.api, load, keys, seconds=2)["per_s"] for load in LOADS}
+        rate = partial(max_rate, node.url, keys=keys, seconds=2)
+        rates = {"get": rate(reads=1), "put": rate(reads=0), "mixed": rate(reads=0.9, connections=100)}
         gets = Flow("get", rates["get"] / 2, CONNECTIONS, get, [b"200"])
         puts = Flow("put", rates["put"] / 2, CONNECTIONS, put, [b"204"])
         for flow in (gets, puts, replace(puts, name="relaxed_put", pause_s=RELAXED_PAUSE_S)):

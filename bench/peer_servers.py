@@ -1,195 +1,216 @@
-"""The servers that ``python -m bench peers`` compares: how each is started, filled and asked.
+"""Starts the servers that ``python -m bench peers`` and ``cluster`` compare.
 
-Every server is pinned to one core, the generator to another. They are started together and asked in turn; one
-that is not asked does next to nothing.
+All listen on loopback only, and sync every write. Nothing is installed: a server that is missing is left out,
+with a note that says where to get it.
 """
 
 import json
-import os
+import re
 import shutil
 import subprocess
 import sys
 import time
-import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.error import URLError
+from tempfile import TemporaryDirectory
+from urllib.request import urlopen
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from bench.checkout import use_checkout
+from bench.comparison.clients import ConsulClient, KvgossipClient, RedisClient, ResponseError
+from bench.comparison.etcd_client import EtcdClient
+from bench.comparison.generator import Connect, generate
+from bench.comparison.workload import Get, Put
+from kvgossip.cli.demo.local_cluster import NodeProcess, free_addresses
 
 SERVER_CORE, GENERATOR_CORE = 0, 1
-CONNECTIONS, MIXED_CONNECTIONS = 64, 100
-READY_TIMEOUT_S = 20.0
-REST_WINDOW_S, REST_SHARE_MAX, REST_TIMEOUT_S = 2.0, 0.1, 120.0
-HERE = Path(__file__).parent
+START_TIMEOUT_S = 30.0
+REDIS, ETCD, CONSUL, H2LOAD = "redis", "etcd", "consul", "etcd_h2load"
 
-Measured = dict[str, float]
+_PROGRAMS = {
+    REDIS: ("redis-server", "Debian's redis-server"),
+    ETCD: ("etcd", "Debian's etcd-server"),
+    H2LOAD: ("h2load", "Debian's nghttp2-client"),
+    CONSUL: ("consul", "conda-forge's consul"),
+}
+"""The program that each needs, and the package that has it."""
 
-
-@dataclass(frozen=True, slots=True)
-class RequestMix:
-    """What is asked: ``reads`` is the share of GETs."""
-
-    name: str
-    reads: float
-    connections: int
-
-
-LOADS = (
-    RequestMix("get", 1.0, CONNECTIONS),
-    RequestMix("put", 0.0, CONNECTIONS),
-    RequestMix("mixed", 0.9, MIXED_CONNECTIONS),
-)
+_Commands = Callable[[list[str], list[Path]], list[list[str]]]
+"""Returns the command of each node, given their client addresses and their directories."""
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
-    """One server. In ``command`` ``{dir}``, ``{address}``, ``{port}``, ``{other}`` are filled in."""
+class Deployment:
+    """One running server, or the nodes of a cluster."""
 
     name: str
-    title: str
-    package: str
-    """The Debian package that has it; nothing if it comes with this repository."""
-    command: tuple[str, ...]
-    ready: str = "/"
-    prefix: str = "/v1/kv/k/"
-    body: str = "raw"
-    script: str = "peers.lua"
+    addresses: Sequence[str]
+    pids: Sequence[int]
+    connect: Connect
+    batch_keys: int = 1
+    """How many keys one request may write."""
+    restart: Callable[[], None] | None = None
+    """Stops the nodes and starts them on the same data. kvgossip's nodes belong to a ``LocalCluster``."""
 
     @property
-    def is_redis(self) -> bool:
-        return self.package == "redis-server"
+    def writable(self) -> Sequence[str]:
+        return self.addresses[:1] if self.name == REDIS else self.addresses
 
-    @property
-    def is_here(self) -> bool:
-        return shutil.which(self.command[0]) is not None
+    def cpu_s(self) -> float:
+        """The CPU time of all threads of all nodes so far."""
+        # This is the clock of clock_getcpuclockid(3) on Linux. /proc counts only in steps of 10 ms.
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids)
+
+    def has_converged(self) -> bool:
+        """Whether the Merkle roots are equal. The other servers replicate an ordered log, and have none."""
+        is_ours = self.name not in _PROGRAMS and len(self.addresses) > 1
+        return not is_ours or len(set(map(_root_of, self.addresses))) == 1
 
 
-_ETCD = (
-    *("etcd", "--enable-v2", "--data-dir", "{dir}", "--log-level", "error"),
-    *("--listen-client-urls", "http://{address}", "--advertise-client-urls", "http://{address}"),
-    *("--listen-peer-urls", "http://{other}", "--initial-advertise-peer-urls", "http://{other}"),
-    *("--initial-cluster", "default=http://{other}"),
-)
-_REDIS = ("redis-server", "--port", "{port}", "--dir", "{dir}", "--save", "", "--appendonly")
-_KVGOSSIP = (
-    *(sys.executable, "-m", "kvgossip", "serve", "--listen", "{address}", "--peer-listen", "{other}"),
-    *("--data-dir", "{dir}/data"),
-)
-_YARDSTICK = (sys.executable, str(HERE / "yardstick.py"))
+def is_installed(name: str) -> bool:
+    return shutil.which(_PROGRAMS[name][0]) is not None
 
-SERVERS = (
-    Server("kvgossip", "kvgossip", "", _KVGOSSIP, ready="/readyz"),
-    Server("etcd_v2", "etcd 3.4, v2 API", "etcd-server", _ETCD, "/health", "/v2/keys/k/", "form"),
-    Server("etcd_v3", "etcd 3.4, v3 gateway", "etcd-server", _ETCD, "/health", script="peers_v3.lua"),
-    Server(
-        "redis", "Redis, `appendfsync always`", "redis-server", (*_REDIS, "yes", "--appendfsync", "always")
-    ),
-    Server("redis_no", "Redis, no persistence", "redis-server", (*_REDIS, "no")),
-    Server("aiohttp_server", "aiohttp `web.Server`", "", (*_YARDSTICK, "server", "{host}", "{port}")),
-    Server("aiohttp_app", "aiohttp `web.Application`", "", (*_YARDSTICK, "application", "{host}", "{port}")),
-)
+
+def choose_servers(only: str) -> list[str]:
+    """The other servers that are installed, of those in a comma-separated list. Raises ``SystemExit``."""
+    names = [name for name in only.split(",") if name != "kvgossip"] if only else list(_SERVERS)
+    if unknown := [name for name in names if name not in _SERVERS]:
+        raise SystemExit(f"unknown server {unknown[0]!r}; choose from kvgossip, {', '.join(_SERVERS)}")
+    for name in [*names, *([H2LOAD] if ETCD in names else [])]:
+        if not is_installed(name):
+            program, package = _PROGRAMS[name]
+            print(f"{name} is left out, because {program} is not in PATH; install {package}", file=sys.stderr)
+    return [name for name in names if is_installed(name)]
+
+
+def versions(names: Iterable[str]) -> dict[str, str]:
+    outputs = {name: subprocess.check_output([_PROGRAMS[name][0], "--version"], text=True) for name in names}
+    return {name: re.findall(r"\d+\.\d+\.\d+", output)[0] for name, output in outputs.items()}
+
+
+def start_kvgossip(
+    name: str, nodes: Sequence[NodeProcess], checkout: Path | None, *, is_pinned: bool
+) -> Deployment:
+    """Start nodes with this code or with that of ``checkout``. Their ``LocalCluster`` stops them."""
+    for node in nodes:
+        use_checkout(node, checkout)
+        node.command[:0] = _affinity(is_pinned)
+        node.start()
+    for node in nodes:
+        node.wait_ready(START_TIMEOUT_S)
+    return Deployment(
+        name, [node.api for node in nodes], [node.process.pid for node in nodes], KvgossipClient
+    )
 
 
 @contextmanager
-def running(server: Server, directory: Path) -> Iterator[str]:
-    """Start ``server`` in a directory of its own; yields its address. Killed when the block ends."""
-    address, other = free_addresses(2)
-    host, port = address.split(":")
-    own = directory / server.name
-    own.mkdir()
-    places = {"dir": str(own), "address": address, "host": host, "port": port, "other": other}
-    command = ["taskset", "-c", str(SERVER_CORE), *(part.format(**places) for part in server.command)]
+def running(name: str, count: int, *, is_pinned: bool) -> Iterator[Deployment]:
+    """Run ``count`` nodes of Redis, etcd or Consul until the block ends."""
+    commands, connect, batch_keys = _SERVERS[name]
+    addresses = free_addresses(count)
     with ExitStack() as cleanup:
-        log = cleanup.enter_context((directory / f"{server.name}.log").open("wb"))
-        process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
-        cleanup.callback(process.wait)
-        cleanup.callback(process.kill)
-        _wait_ready(server, address)
-        yield address
+        root = Path(cleanup.enter_context(TemporaryDirectory(prefix=f"kvgossip-{name}-")))
+        directories = [root / str(number) for number in range(count)]
+        log = cleanup.enter_context((root / "log").open("ab"))
+        lines = [[*_affinity(is_pinned), *command] for command in commands(addresses, directories)]
+        processes = cleanup.enter_context(ExitStack())
+        pids: list[int] = []
+
+        def restart() -> None:
+            processes.close()
+            pids.clear()
+            for directory, line in zip(directories, lines, strict=True):
+                directory.mkdir(mode=0o700, exist_ok=True)
+                process = subprocess.Popen(line, stdout=log, stderr=log)
+                processes.callback(process.wait)
+                processes.callback(process.kill)
+                pids.append(process.pid)
+            _wait_until_serving(deployment, root / "log")
+
+        deployment = Deployment(name, addresses, pids, connect, batch_keys, restart)
+        restart()
+        yield deployment
 
 
-def fill(server: Server, address: str, keys: int) -> None:
-    """Write every key; of redis' those that random writes reach."""
-    if server.is_redis:
-        port = address.split(":")[1]
-        requests = ("-t", "set", "-n", str(4 * keys), "-r", str(keys), "-d", "100", "-P", "32", "-q")
-        _generate("redis-benchmark", "-p", port, *requests)
-    elif not server.name.startswith("aiohttp"):
-        done = 0
-        while done < keys:
-            done += int(_wrk(server, address, CONNECTIONS, keys, f"from {done}", seconds=2)["requests"])
+def _redis_commands(addresses: list[str], directories: list[Path]) -> list[list[str]]:
+    """One primary with asynchronous replicas. The log is never rewritten, because that forks a process."""
+    return [
+        [
+            *("redis-server", "--bind", "127.0.0.1", "--port", _port(address), "--dir", str(directory)),
+            *("--save", "", "--appendonly", "yes", "--appendfsync", "always"),
+            *("--auto-aof-rewrite-percentage", "0", "--repl-diskless-sync-delay", "0"),
+            *(() if address == addresses[0] else ("--replicaof", *addresses[0].split(":"))),
+        ]
+        for address, directory in zip(addresses, directories, strict=True)
+    ]
 
 
-def rest() -> None:
-    """Wait until the servers have done what filling left behind: compaction, snapshots."""
-    deadline_s = time.monotonic() + REST_TIMEOUT_S
-    while time.monotonic() < deadline_s:
-        before = _busy_s()
-        time.sleep(REST_WINDOW_S)
-        if _busy_s() - before < REST_SHARE_MAX * REST_WINDOW_S:
-            return
-    print(f"the core of the servers was busy for {REST_TIMEOUT_S:.0f} s after the filling", file=sys.stderr)
+def _etcd_commands(addresses: list[str], directories: list[Path]) -> list[list[str]]:
+    peers = free_addresses(len(addresses))
+    members = ",".join(f"e{number}=http://{peer}" for number, peer in enumerate(peers))
+    return [
+        [
+            *("etcd", "--name", f"e{number}", "--data-dir", str(directory), "--log-level", "error"),
+            *("--listen-client-urls", f"http://{address}", "--advertise-client-urls", f"http://{address}"),
+            *("--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}"),
+            *("--initial-cluster", members),
+        ]
+        for number, (address, peer, directory) in enumerate(zip(addresses, peers, directories, strict=True))
+    ]
 
 
-def _busy_s() -> float:
-    """What the core of the servers has worked so far."""
-    for line in Path("/proc/stat").read_text().splitlines():
-        name, *ticks = line.split()
-        if name == f"cpu{SERVER_CORE}":
-            user, nice, system = (int(count) for count in ticks[:3])
-            return (user + nice + system) / os.sysconf("SC_CLK_TCK")
-    raise RuntimeError(f"/proc/stat has no core {SERVER_CORE}")
+def _consul_commands(addresses: list[str], directories: list[Path]) -> list[list[str]]:
+    """Servers that never check for updates, and open no DNS or WAN port."""
+    count = len(addresses)
+    gossip, rpc = free_addresses(count), free_addresses(count)
+    return [
+        [
+            *("env", "CHECKPOINT_DISABLE=1", "consul", "agent", "-server", f"-bootstrap-expect={count}"),
+            *(f"-node=c{number}", f"-data-dir={directory}", "-log-level=err"),
+            *("-bind=127.0.0.1", "-client=127.0.0.1", "-dns-port=-1", "-serf-wan-port=-1"),
+            *(f"-http-port={_port(address)}", f"-server-port={_port(rpc[number])}"),
+            f"-serf-lan-port={_port(gossip[number])}",
+            *((f"-retry-join={gossip[0]}", "-retry-interval=200ms") if number else ()),
+            *("-hcl=disable_update_check = true", "-hcl=performance { raft_multiplier = 1 }"),
+        ]
+        for number, (address, directory) in enumerate(zip(addresses, directories, strict=True))
+    ]
 
 
-def measure(server: Server, address: str, load: RequestMix, keys: int, *, seconds: int) -> Measured:
-    """Requests a second and their latencies. Raises ``RuntimeError`` if any request failed."""
-    if server.is_redis:
-        return _measure_redis(address, load, keys, seconds)
-    measured = _wrk(server, address, load.connections, keys, str(load.reads), seconds=seconds)
-    del measured["requests"]
-    if measured.pop("errors"):
-        raise RuntimeError(f"{server.name} answered errors to {load.name}: were the keys filled in?")
-    return measured
+_SERVERS: dict[str, tuple[_Commands, Connect, int]] = {
+    REDIS: (_redis_commands, RedisClient, 100),
+    ETCD: (_etcd_commands, EtcdClient, 100),  # a transaction must fit into one HTTP/2 frame of 16 KiB
+    CONSUL: (_consul_commands, ConsulClient, 64),  # the most that a transaction may have
+}
 
 
-def _wrk(server: Server, address: str, connections: int, keys: int, reads: str, *, seconds: int) -> Measured:
-    shape = ("-t1", f"-c{connections}", f"-d{seconds}s", "-s", str(HERE / server.script))
-    ask = (f"http://{address}", "--", server.prefix, str(keys), reads, server.body)
-    measured: Measured = json.loads(_generate("wrk", *shape, *ask).splitlines()[-1])
-    return measured
+def _affinity(is_pinned: bool) -> list[str]:
+    return ["taskset", "-c", str(SERVER_CORE)] if is_pinned else []
 
 
-def _measure_redis(address: str, load: RequestMix, keys: int, seconds: int) -> Measured:
-    """Mixed loads are not to be had from redis-benchmark."""
-    if 0 < load.reads < 1:
-        return {}
-    port = address.split(":")[1]
-    command = "get" if load.reads else "set"
-    shape = ("-c", str(load.connections), "-r", str(keys), "-d", "100", "-t", command, "--csv")
-    header, row = _generate("redis-benchmark", "-p", port, "-n", str(40_000 * seconds), *shape).splitlines()
-    named = dict(zip(header.replace('"', "").split(","), row.replace('"', "").split(","), strict=True))
-    p50_ms, p99_ms = float(named["p50_latency_ms"]), float(named["p99_latency_ms"])
-    return {"per_s": float(named["rps"]), "p50_ms": p50_ms, "p99_ms": p99_ms}
-
-
-def _generate(*command: str) -> str:
-    pinned = ("taskset", "-c", str(GENERATOR_CORE), *command)
-    return subprocess.run(pinned, check=True, capture_output=True, text=True).stdout
-
-
-def _wait_ready(server: Server, address: str) -> None:
-    deadline_s = time.monotonic() + READY_TIMEOUT_S
-    while time.monotonic() < deadline_s:
+def _wait_until_serving(deployment: Deployment, log: Path) -> None:
+    """Wait until every node that takes writes has taken one, and every node returns it."""
+    deadline_s = time.monotonic() + START_TIMEOUT_S
+    while True:
         try:
-            if server.is_redis:
-                _generate("redis-cli", "-p", address.split(":")[1], "ping")
-            else:
-                urllib.request.urlopen(f"http://{address}{server.ready}", timeout=1).close()
-        except (URLError, OSError, subprocess.CalledProcessError):
-            time.sleep(0.05)
-        else:
+            for address in deployment.writable:
+                generate([address], deployment.connect, iter([Put(b"ready", b"yes")]), in_flight=1)
+            for address in deployment.addresses:
+                generate([address], deployment.connect, iter([Get(b"ready", b"yes")]), in_flight=1)
             return
-    raise RuntimeError(f"{server.name} did not start within {READY_TIMEOUT_S:.0f} s")
+        except (OSError, ResponseError) as error:
+            if time.monotonic() > deadline_s:
+                failure = f"{deployment.name} did not start within {START_TIMEOUT_S:.0f} s"
+                raise RuntimeError(f"{failure}; its log ends with:\n{log.read_text()[-2_000:]}") from error
+            time.sleep(0.05)
+
+
+def _root_of(address: str) -> tuple[str, int]:
+    with urlopen(f"http://{address}/v1/status", timeout=10.0) as response:
+        status = json.load(response)
+    return status["root"], status["entries"]
+
+
+def _port(address: str) -> str:
+    return address.split(":")[1]

@@ -2,7 +2,8 @@
 
 A page says where a table belongs: between ``<!-- bench NAME -->`` and ``<!-- end -->``, where NAME is that of
 the result. ``<!-- bench NAME: a, b = some words -->`` shows only the figures a and b, and calls b "some
-words". Nothing is written by hand between the two. Only plots that a page shows are drawn.
+words". Nothing is written by hand between the two. Only plots that a page shows are drawn. The tables that
+compare servers have names of their own, such as ``peers-cpu`` (``bench/comparison/tables.py``).
 ``--check`` writes nothing and ends with 1 if a page differs from what the results say.
 """
 
@@ -14,8 +15,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from bench.comparison.tables import VIEWS, render_comparison
 from bench.environment import RESULTS, describe_machine
-from bench.peers_report import render_peers
 from bench.wan_report import render_wan
 
 ROOT = Path(__file__).parents[1]
@@ -75,10 +76,10 @@ def render_page(text: str, results: dict[str, Result]) -> str:
         head, name, chosen, end = block.groups()
         if name == "wan":  # one result for each row and congestion control
             return f"{head}{render_wan(results)}\n{end}"
-        result = results[name]
+        result = results[name.partition("-")[0] if name in VIEWS else name]
         names = _names(chosen) if chosen else None
-        if name.startswith("peers"):
-            rows = render_peers(result)
+        if name in VIEWS:
+            rows = render_comparison(name, result)
         elif name == "endpoints":
             rows = _endpoints(result)
         else:

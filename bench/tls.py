@@ -10,16 +10,14 @@ of both nodes, with that of the PUT, less what they use at rest.
 
 import argparse
 import asyncio
-import json
 import shutil
-import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
 from bench.environment import Figures, percentile, write_result
 from bench.http_load import Connection
-from bench.peer_servers import CONNECTIONS, HERE
+from bench.wrk import CONNECTIONS, max_rate
 from kvgossip.cli.demo.local_cluster import LocalCluster
 from tests.security.certificates import write_certificate
 
@@ -27,7 +25,6 @@ VALUE_BYTES = 100
 KEYS = 1_000
 SETTLE_S = 3.0
 """Until the members have found each other, and for the last lines of the traces."""
-PREFIX = "/v1/kv/k/"
 Pair = tuple[str, LocalCluster]
 """What its figures end in, and the nodes."""
 
@@ -82,13 +79,7 @@ def measure(pairs: list[Pair], seconds: int, rate_hz: float) -> Figures:
 
 def ask(address: str, seconds: int, *flags: str) -> float:
     """GETs a second. Raises ``RuntimeError`` if any failed."""
-    shape = ("wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", *flags, "-s", str(HERE / "peers.lua"))
-    words = [*shape, address, "--", PREFIX, str(KEYS), "1", "raw"]
-    said = subprocess.run(words, capture_output=True, text=True, check=True).stdout
-    measured = json.loads(said.splitlines()[-1])
-    if measured["errors"]:
-        raise RuntimeError(f"some GETs failed: {measured}")
-    return float(measured["per_s"])
+    return max_rate(address, keys=KEYS, reads=1, seconds=seconds, flags=flags)
 
 
 def spread(cluster: LocalCluster, seconds: float, rate_hz: float) -> dict[tuple[str, str], float]:

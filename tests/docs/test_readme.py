@@ -61,11 +61,10 @@ def test_the_python_lines_write_and_read(capsys: pytest.CaptureFixture[str]) -> 
 
 
 def test_the_figures_of_speed_are_those_that_were_measured() -> None:
-    median = read_results()["peers_10000"]["median"]
-    get_per_s, put_per_s = (f"{round(median[f'{load}_per_s_kvgossip'], -2):,.0f}" for load in ("get", "put"))
-    times = [f"{median[f'{load}_to_{peer}']:.1f}" for peer in ("etcd_v2", "redis") for load in ("get", "put")]
+    """The table is generated, and checked with those of the other pages."""
+    assert "<!-- bench peers-summary -->" in section(PAGE, "Performance")
     said = " ".join(section(PAGE, "Performance").split())
     last_node_ms = read_results()["spread-30-nodes-2-hz-100-bytes"]["median"]["lag_last_p50_ms"]
     converged_s = read_results()["partition-netns"]["median"]["converged_s"]
-    figures = [get_per_s, put_per_s, *times, f"{last_node_ms:.0f} ms", f"{converged_s:.1f} s"]
+    figures = [f"{last_node_ms:.0f} ms", f"{converged_s:.1f} s"]
     assert re.search(".*".join(f" {re.escape(figure)}[ .]" for figure in figures), said), figures

@@ -1,0 +1,136 @@
+"""Minimal sans-I/O clients for kvgossip, Consul and Redis, one object for each connection.
+
+Each checks every response, and does little else, so that the server remains the bottleneck.
+"""
+
+import json
+from base64 import b64encode
+from collections.abc import Sequence
+from typing import Protocol
+
+from bench.comparison.workload import Get, Put, Request
+
+_CONTENT_LENGTH = b"\r\nContent-Length: "
+
+
+class ResponseError(RuntimeError):
+    """A request failed, or a read returned the wrong value."""
+
+    def __init__(self, request: Request, response: bytes) -> None:
+        super().__init__(f"{request!r:.80}… got the response {response[:400]!r}")
+
+
+class Client(Protocol):
+    streams: int
+    """How many requests one connection carries at a time."""
+
+    def send(self, request: Request) -> None: ...
+
+    def receive(self, data: bytes) -> Sequence[Request]:
+        """Return the requests that ``data`` completes. Raises ``ResponseError``."""
+
+    def take_output(self) -> bytes: ...
+
+
+class _OneAtATime:
+    """The state of a connection on which each request waits for the previous response."""
+
+    streams = 1
+    _request: Request
+    _output = b""
+    _input = b""
+
+    def take_output(self) -> bytes:
+        output, self._output = self._output, b""
+        return output
+
+
+class _HttpClient(_OneAtATime):
+    def __init__(self, address: str, get_query: bytes = b"", headers: bytes | None = None) -> None:
+        headers = b"Host: %b\r\n" % address.encode() if headers is None else headers
+        self._headers = headers
+        self._get_end = b"%b HTTP/1.1\r\n%b\r\n" % (get_query, headers)
+
+    def send(self, request: Request) -> None:
+        self._request = request
+        if isinstance(request, Get):
+            self._output = b"GET /v1/kv/" + request.key + self._get_end
+        elif isinstance(request, Put):
+            self._output = self._encode_put(b"/v1/kv/" + request.key, request.value)
+        else:
+            self._output = self._encode_batch(request.puts)
+
+    def receive(self, data: bytes) -> Sequence[Request]:
+        data, request = self._input + data, self._request
+        head, separator, body = data.partition(b"\r\n\r\n")
+        if not separator or not _is_complete(head, body):
+            self._input = data
+            return ()
+        self._input = b""
+        if head[9:11] != b"20" or (isinstance(request, Get) and not body.startswith(request.expected)):
+            raise ResponseError(request, data)
+        return (request,)
+
+    def _encode_put(self, target: bytes, body: bytes) -> bytes:
+        return b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (target, self._headers, len(body), body)
+
+    def _encode_batch(self, puts: list[Put]) -> bytes:
+        raise TypeError(f"{type(self).__name__} sends one key per request")
+
+
+class KvgossipClient(_HttpClient):
+    def __init__(self, address: str, headers: bytes | None = None) -> None:
+        """``headers`` replaces the default, which is only ``Host``. Each of its lines ends with CRLF."""
+        super().__init__(address, headers=headers)
+
+
+class ConsulClient(_HttpClient):
+    """Uses Consul's cheapest reads: from the local server's state, and without the JSON envelope."""
+
+    def __init__(self, address: str) -> None:
+        super().__init__(address, get_query=b"?stale&raw")
+
+    def _encode_batch(self, puts: list[Put]) -> bytes:
+        operations = [
+            {"KV": {"Verb": "set", "Key": put.key.decode(), "Value": b64encode(put.value).decode()}}
+            for put in puts
+        ]
+        return self._encode_put(b"/v1/txn", json.dumps(operations).encode())
+
+
+class RedisClient(_OneAtATime):
+    def __init__(self, address: str) -> None:
+        """RESP does not name the server, so ``address`` is unused."""
+
+    def send(self, request: Request) -> None:
+        self._request = request
+        if isinstance(request, Get):
+            self._output = b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(request.key), request.key)
+        elif isinstance(request, Put):
+            self._output = b"*3\r\n$3\r\nSET\r\n" + _encode_pair(request)
+        else:
+            pairs = b"".join(map(_encode_pair, request.puts))
+            self._output = b"*%d\r\n$4\r\nMSET\r\n%b" % (1 + 2 * len(request.puts), pairs)
+
+    def receive(self, data: bytes) -> Sequence[Request]:
+        data, request = self._input + data, self._request
+        line, separator, body = data.partition(b"\r\n")
+        length = int(line[1:]) if separator and line[:1] == b"$" else -1
+        if not separator or (length >= 0 and len(body) < length + 2):
+            self._input = data
+            return ()
+        self._input = b""
+        if not (body.startswith(request.expected) if isinstance(request, Get) else line == b"+OK"):
+            raise ResponseError(request, data)
+        return (request,)
+
+
+def _is_complete(head: bytes, body: bytes) -> bool:
+    _, has_length, rest = head.partition(_CONTENT_LENGTH)
+    if has_length:
+        return len(body) >= int(rest.partition(b"\r")[0])
+    return b"\r\nTransfer-Encoding: chunked" not in head or body.endswith(b"0\r\n\r\n")
+
+
+def _encode_pair(put: Put) -> bytes:
+    return b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(put.key), put.key, len(put.value), put.value)

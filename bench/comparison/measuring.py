@@ -1,0 +1,160 @@
+"""Measures servers in alternating turns, and verifies that they have done what they acknowledged."""
+
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from itertools import islice
+from pathlib import Path
+
+from bench.comparison.clients import ResponseError
+from bench.comparison.etcd_client import count_successful_calls
+from bench.comparison.generator import Outcome, generate
+from bench.comparison.h2load import run_h2load
+from bench.comparison.workload import Get, Load, Put, initial_writes
+from bench.environment import Figures, percentile
+from bench.peer_servers import ETCD, H2LOAD, Deployment, is_installed
+
+FILL_S_MAX = 30.0
+FILL_TRIAL_S = 2.0
+WARM_UP_READS_MAX = 60_000
+READ_BACK_KEYS = 16
+REPLICATION_TIMEOUT_S = 60.0
+IDLE_SHARE_MAX = 0.25
+IDLE_TIMEOUT_S = 30.0
+
+Measurement = Callable[[float], Figures]
+"""Measures for the given number of seconds."""
+
+
+def fill(deployment: Deployment, keys: int) -> bool:
+    """Write every key, in batches. False, as early as possible, if that would exceed ``FILL_S_MAX``."""
+    batch_keys = deployment.batch_keys
+    writes = initial_writes(keys, batch_keys=batch_keys)
+    send = partial(generate, deployment.writable, deployment.connect, writes, streams_max=1)
+    trial = send(seconds=FILL_TRIAL_S)
+    if trial.count * batch_keys < keys:
+        if keys / (trial.count * batch_keys) * trial.seconds > FILL_S_MAX:
+            return False
+        send()
+    wait_until_idle(deployment, window_s=0.3)
+    if deployment.name == ETCD and len(deployment.addresses) == 1 and deployment.restart is not None:
+        # etcd 3.4.23 copies a buffer for every read. Batched writes enlarge that buffer until the next
+        # restart, which makes reads more than twice as slow (fixed by etcd's pull request 12933).
+        deployment.restart()
+        wait_until_idle(deployment, window_s=0.3)
+    return True
+
+
+def warm_caches(deployment: Deployment, keys: int) -> None:
+    """Fill the read cache, which admits a key on its second miss, or else RocksDB's block cache."""
+    reads = islice(Load("warm-up", keys, 1.0).requests(), min(6 * keys, WARM_UP_READS_MAX))
+    generate(deployment.addresses, deployment.connect, reads)
+
+
+def measurements(deployments: Sequence[Deployment], load: Load, *, h2load: bool) -> dict[str, Measurement]:
+    """By the server's name. With ``h2load``, etcd is also measured by that tool if it is installed."""
+    named: dict[str, Measurement] = {}
+    for deployment in deployments:
+        named[deployment.name] = partial(measure, deployment, load)
+        if h2load and deployment.name == ETCD and is_installed(H2LOAD):
+            named[H2LOAD] = partial(measure, deployment, load, h2load=True)
+    return named
+
+
+def in_turns(load: Load, named: Mapping[str, Measurement], *, turns: int, seconds: float) -> list[Figures]:
+    """Measure each server once per turn, in alternating order, after a warm-up of half the length.
+
+    A figure is called ``LOAD_FIGURE_SERVER``. ``LOAD_to_SERVER`` is kvgossip's rate divided by that server's
+    in the same turn, and ``LOAD_cpu_to_SERVER`` is the same for the CPU time per request.
+    """
+    print(f"measuring {load.name}: {', '.join(named)}", file=sys.stderr)
+    for measurement in named.values():
+        measurement(seconds / 2)
+    runs = []
+    for turn in range(turns):
+        measured = {name: named[name](seconds) for name in (reversed(list(named)) if turn % 2 else named)}
+        run = {
+            f"{load.name}_{key}_{name}": figure for name in named for key, figure in measured[name].items()
+        }
+        if (ours := measured.pop("kvgossip", None)) is not None:
+            for name, theirs in measured.items():
+                run[f"{load.name}_to_{name}"] = ours["per_s"] / theirs["per_s"]
+                run[f"{load.name}_cpu_to_{name}"] = ours["cpu_us"] / theirs["cpu_us"]
+        runs.append(run)
+    return runs
+
+
+def measure(deployment: Deployment, load: Load, seconds: float, *, h2load: bool = False) -> Figures:
+    """Raises ``RuntimeError`` if a request failed, or if one of the last writes is missing on a node.
+
+    The CPU time is per request and node. It includes all threads, and the work that is left after the last
+    response, such as replication. ``steal_share`` is the share of the time that the hypervisor withheld the
+    cores. If it is more than a few percent, the rate says more about the host than about the server.
+    """
+    is_etcd, addresses = deployment.name == ETCD, deployment.writable
+    successes_before = count_successful_calls(addresses) if is_etcd else 0
+    cpu_before_s, ticks_before = deployment.cpu_s(), _cpu_ticks()
+    if h2load:
+        outcome = run_h2load(addresses, load, seconds)
+    else:
+        outcome = generate(addresses, deployment.connect, load.requests(), seconds=seconds)
+    ticks = [after - before for before, after in zip(ticks_before, _cpu_ticks(), strict=True)]
+    settled_s = wait_until_replicated(deployment, outcome.last_writes[-READ_BACK_KEYS:])
+    wait_until_idle(deployment, window_s=0.02)
+    cpu_s = deployment.cpu_s() - cpu_before_s
+    if is_etcd and (successes := count_successful_calls(addresses) - successes_before) < outcome.count:
+        raise RuntimeError(f"etcd ended only {successes} of {outcome.count} calls with the status OK")
+    figures = _client_figures(outcome) | {"cpu_us": 1e6 * cpu_s / outcome.count / len(deployment.addresses)}
+    figures["steal_share"] = ticks[-1] / max(sum(ticks), 1)
+    return figures | ({"settled_s": settled_s} if len(deployment.addresses) > 1 else {})
+
+
+def wait_until_replicated(deployment: Deployment, writes: Sequence[Put]) -> float:
+    """Read ``writes`` back at every node, and return how long it took until all had them.
+
+    A single node must have them at once. Raises ``RuntimeError``.
+    """
+    started_s = time.monotonic()
+    deadline_s = started_s + (REPLICATION_TIMEOUT_S if len(deployment.addresses) > 1 else 0.0)
+    for address in deployment.addresses if writes else ():
+        while True:
+            try:
+                generate(
+                    [address], deployment.connect, (Get(put.key, put.value) for put in writes), in_flight=1
+                )
+                break
+            except ResponseError as error:
+                if time.monotonic() >= deadline_s:
+                    raise RuntimeError(f"{deployment.name} at {address} has lost a write") from error
+                time.sleep(0.005)
+    while not deployment.has_converged():
+        if time.monotonic() >= deadline_s:
+            raise RuntimeError(f"the nodes of {deployment.name} differ after {REPLICATION_TIMEOUT_S:.0f} s")
+        time.sleep(0.005)
+    return time.monotonic() - started_s
+
+
+def wait_until_idle(deployment: Deployment, *, window_s: float) -> None:
+    """Let compactions and garbage collection finish, so that they do not slow down the next measurement."""
+    deadline_s = time.monotonic() + IDLE_TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        before_s = deployment.cpu_s()
+        time.sleep(window_s)
+        if deployment.cpu_s() - before_s < IDLE_SHARE_MAX * window_s:
+            return
+    print(f"{deployment.name} is still busy after {IDLE_TIMEOUT_S:.0f} s without requests", file=sys.stderr)
+
+
+def _cpu_ticks() -> list[int]:
+    """The time of all cores by state, which ends with the steal time."""
+    return [int(ticks) for ticks in Path("/proc/stat").read_text().split()[1:9]]
+
+
+def _client_figures(outcome: Outcome) -> Figures:
+    figures = {"per_s": outcome.count / outcome.seconds}
+    if outcome.latencies_s:
+        figures["p99_ms"] = 1e3 * percentile(outcome.latencies_s, 0.99)
+    if outcome.generator_cpu_s is not None:
+        figures["generator_share"] = outcome.generator_cpu_s / outcome.seconds
+    return figures

@@ -1,0 +1,71 @@
+"""The tables of ``python -m bench peers`` and ``cluster``, which have one row for each server."""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+_SERVERS = {
+    "kvgossip": "kvgossip",
+    "redis": "Redis {redis}, `appendfsync always`",
+    "etcd": "etcd {etcd}, gRPC",
+    "etcd_h2load": "etcd {etcd}, gRPC, one key (h2load)",
+    "consul": "Consul {consul}",
+}
+_LOADS = {"get": "hot GETs", "cold": "cold GETs", "put": "durable PUTs", "mixed": "nine GETs to a PUT"}
+
+_Cell = Callable[[Mapping[str, float], str], str | None]
+"""Takes the medians and the name of a server. None if the figure was not measured."""
+
+
+def render_comparison(view: str, result: Mapping[str, Any]) -> str:
+    """``view`` is a key of ``VIEWS``."""
+    corner, columns = VIEWS[view]
+    rows = [f"| {corner} | {' | '.join(columns)} |", "|---" + "|--:" * len(columns) + "|"]
+    for server, title in _SERVERS.items():
+        cells = [cell(result["median"], server) for cell in columns.values()]
+        if any(cells) and (view, server) != ("peers-summary", "etcd_h2load"):
+            shown = [title.format_map(result["parameters"]["versions"]), *(cell or "–" for cell in cells)]
+            rows.append(f"| {' | '.join(shown)} |")
+    return "\n".join(rows) + "\n"
+
+
+def _rate(load: str, median: Mapping[str, float], server: str) -> str | None:
+    per_s = median.get(f"{load}_per_s_{server}")
+    return None if per_s is None else f"{round(per_s, -2):,.0f}"
+
+
+def _rate_and_ratio(load: str, median: Mapping[str, float], server: str) -> str | None:
+    ratio = median.get(f"{load}_to_{server}")
+    return _rate(load, median, server) if ratio is None else f"{_rate(load, median, server)} ({ratio:.2f})"
+
+
+def _figure(key: str, template: str, median: Mapping[str, float], server: str) -> str | None:
+    figure = median.get(f"{key}_{server}")
+    return None if figure is None else template.format(figure)
+
+
+def _for_each_load(figure: str, template: str) -> dict[str, _Cell]:
+    return {title: partial(_figure, f"{load}_{figure}", template) for load, title in _LOADS.items()}
+
+
+VIEWS: dict[str, tuple[str, dict[str, _Cell]]] = {
+    "peers-summary": (
+        "requests per second on one core",
+        {_LOADS[load]: partial(_rate, load) for load in ("get", "cold", "put")},
+    ),
+    "peers-rates": (
+        "requests per second",
+        {title: partial(_rate_and_ratio, load) for load, title in _LOADS.items()},
+    ),
+    "peers-cpu": ("CPU time per request", _for_each_load("cpu_us", "{:.1f} µs")),
+    "peers-generator": ("CPU use of the load generator", _for_each_load("generator_share", "{:.0%}")),
+    "cluster-rates": (
+        "cluster",
+        {
+            "PUTs per second": partial(_rate_and_ratio, "put"),
+            "PUT p99": partial(_figure, "put_p99_ms", "{:.1f} ms"),
+            "CPU time per write and node": partial(_figure, "put_cpu_us", "{:.0f} µs"),
+        },
+    ),
+}
+"""By the name that a page uses, which starts with that of the result: the first heading, and the columns."""

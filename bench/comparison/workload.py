@@ -1,0 +1,77 @@
+"""The requests that every server receives, whatever its protocol.
+
+A value starts with bytes that depend only on its key, so that the response to every read can be checked. It
+ends with a tag that is new for each measurement, so that a write can be told from earlier ones.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from random import Random, random
+
+from bench.filled import VALUE_BYTES
+
+TAG_BYTES = 8
+_FIXED_BYTES = VALUE_BYTES - TAG_BYTES
+_KEY = b"k/%018d"
+_OFFSETS = 1_000_003
+_POOL = Random(1).randbytes(_OFFSETS + VALUE_BYTES)
+"""Values are slices of this. Those of adjacent keys do not overlap, so they cannot be compressed."""
+
+
+@dataclass(slots=True)
+class Get:
+    key: bytes
+    expected: bytes
+    """The value, or its beginning."""
+    sent_s: float = 0.0
+
+
+@dataclass(slots=True)
+class Put:
+    key: bytes
+    value: bytes
+    sent_s: float = 0.0
+
+
+@dataclass(slots=True)
+class PutMany:
+    puts: list[Put]
+    sent_s: float = 0.0
+
+
+Request = Get | Put | PutMany
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """Requests for keys that are drawn uniformly. ``reads`` is the share of GETs."""
+
+    name: str
+    keys: int
+    reads: float
+
+    def requests(self) -> Iterator[Get | Put]:
+        keys, reads, tag = self.keys, self.reads, Random().randbytes(TAG_BYTES)
+        while True:
+            number = int(random() * keys)
+            if random() < reads:
+                yield Get(_KEY % number, _fixed_part(number))
+            else:
+                yield Put(_KEY % number, _fixed_part(number) + tag)
+
+
+def initial_value(number: int) -> bytes:
+    return _fixed_part(number) + bytes(TAG_BYTES)
+
+
+def initial_writes(keys: int, *, batch_keys: int = 1) -> Iterator[Put | PutMany]:
+    """Write every key once."""
+    for start in range(0, keys, batch_keys):
+        numbers = range(start, min(start + batch_keys, keys))
+        puts = [Put(_KEY % number, initial_value(number)) for number in numbers]
+        yield puts[0] if batch_keys == 1 else PutMany(puts)
+
+
+def _fixed_part(number: int) -> bytes:
+    offset = number * 101 % _OFFSETS
+    return _POOL[offset : offset + _FIXED_BYTES]
