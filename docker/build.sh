@@ -31,6 +31,7 @@ import tomllib
 
 project = tomllib.load(open("pyproject.toml", "rb"))
 print(*project["project"]["dependencies"], *project["build-system"]["requires"], sep="\n")
+print(*project["project"]["optional-dependencies"]["redis"], sep="\n")
 PYTHON
 }
 

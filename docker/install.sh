@@ -10,8 +10,12 @@ fi
 
 case $1 in
     dependencies) # before the sources are copied: this layer stays while pyproject.toml does
-        "$bin/python" -c 'import tomllib; print("\n".join(tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"]))' \
-            >/tmp/requirements
+        "$bin/python" - >/tmp/requirements <<'PYTHON'
+import tomllib
+
+project = tomllib.load(open("pyproject.toml", "rb"))["project"]
+print(*project["dependencies"], *project["optional-dependencies"]["redis"], sep="\n")
+PYTHON
         "$bin/pip" install --quiet --only-binary :all: -r /tmp/requirements
         ;;
     kvgossip)

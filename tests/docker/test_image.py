@@ -11,7 +11,7 @@ from tests.docker.engine import ROOT, attempt, base_image, image_bytes, inspect,
 
 pytestmark = pytest.mark.docker
 
-ABOVE_BASE_BYTES_MAX = 85e6
+ABOVE_BASE_BYTES_MAX = 92e6
 IDLE_MIB_MAX = 70.0
 STOP_S_MAX = 10.0
 HEALTH_S_MAX = 1.5
@@ -34,7 +34,7 @@ def start(image: str) -> Iterator[Start]:
         attempt("docker", "rm", "--force", "--volumes", container)
 
 
-def test_the_image_is_at_most_85_mb_above_its_base(image: str) -> None:
+def test_the_image_is_at_most_92_mb_above_its_base(image: str) -> None:
     assert image_bytes(image) - image_bytes(base_image()) <= ABOVE_BASE_BYTES_MAX
 
 
@@ -46,6 +46,11 @@ def test_the_parts_of_rich_that_kvgossip_uses_work_without_the_packages_that_wer
     assert "from rich.table import Table" in imports
     program = "\n".join([*imports, "Console(force_terminal=True).print(Table('NODE'), {'a': 1})"])
     assert "NODE" in run("docker", "run", "--rm", "--entrypoint", "python", image, "-c", program)
+
+
+def test_the_image_can_import_from_redis(image: str) -> None:
+    program = "import kvgossip.cli.data.redis_import.importing, rich.progress; print('loaded')"
+    assert "loaded" in run("docker", "run", "--rm", "--entrypoint", "python", image, "-c", program)
 
 
 def test_the_image_says_how_it_is_to_be_run(image: str) -> None:

@@ -118,7 +118,7 @@ def carry_out(nodes: Nodes, changes: Sequence[KeyChange], counts: Counts, *, pre
             preview.add(change.text, {"op": change.op, **named(change.key)})
     else:
         try:
-            failed |= _write(Client(nodes), possible)
+            failed |= write_changes(Client(nodes), possible)
         except _StoppedError as stopped:
             changed = [change.op for change in possible if change.key in stopped.begun]
             counts.put += changed.count("put")
@@ -143,20 +143,7 @@ def carry_out(nodes: Nodes, changes: Sequence[KeyChange], counts: Counts, *, pre
         print(f"kvgossip: {shown_name(key)} {outcome}", file=sys.stderr)
 
 
-def _find_obstacle(values: Values, context: str | None) -> str:
-    """Why a client cannot write these siblings to one key; empty if it can. Merges may make larger entries.
-
-    An entry has the values and what it covers, which is shorter than the context of its key.
-    """
-    if len(values) > SIBLINGS_MAX:
-        return f"it had {len(values)} values, but a client can write at most {SIBLINGS_MAX}"
-    size = len(context or "") + sum(len(v.body) + len(v.content_type) + SIBLING_BYTES for v in values)
-    if size > ENTRY_BYTES_MAX:
-        return f"its values had {size:,} bytes, but a client can write at most {ENTRY_BYTES_MAX:,}"
-    return ""
-
-
-def _write(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str]:
+def write_changes(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str]:
     """Perform the changes. Returns what became of the keys that could not be changed, or only in part.
 
     Raises ``_StoppedError`` if the node takes no more writes.
@@ -165,10 +152,13 @@ def _write(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str]:
     begun: set[Key] = set()
     left = [(change.key, operation) for change in changes for operation in change.operations]
     for tries_left in reversed(range(OVERLOAD_TRIES_MAX)):
-        again = []
+        again: list[tuple[Key, Operation]] = []
         answers = perform(client, [operation for _, operation in left])
         for (key, operation), answer in zip(left, answers, strict=True):
-            if answer["status"] in (201, 204):
+            if operation["op"] == "touch" and again and again[-1][0] == key:
+                again.append((key, operation))  # it must follow the elements, which have to be sent again
+                continue
+            if answer["status"] in (201, 204) or (operation["op"], answer["status"]) == ("touch", 404):
                 begun.add(key)
                 continue
             refusal = refusal_in(answer)
@@ -186,3 +176,16 @@ def _write(client: Client, changes: Sequence[KeyChange]) -> dict[Key, str]:
         key: f"{'has only some of its values' if key in begun else 'was not changed'}: {why}"
         for key, why in refused.items()
     }
+
+
+def _find_obstacle(values: Values, context: str | None) -> str:
+    """Why a client cannot write these siblings to one key; empty if it can. Merges may make larger entries.
+
+    An entry has the values and what it covers, which is shorter than the context of its key.
+    """
+    if len(values) > SIBLINGS_MAX:
+        return f"it had {len(values)} values, but a client can write at most {SIBLINGS_MAX}"
+    size = len(context or "") + sum(len(v.body) + len(v.content_type) + SIBLING_BYTES for v in values)
+    if size > ENTRY_BYTES_MAX:
+        return f"its values had {size:,} bytes, but a client can write at most {ENTRY_BYTES_MAX:,}"
+    return ""

@@ -1,22 +1,27 @@
-"""``kvgossip import``: write the keys of a file to a node (``cli/data/importing.py``)."""
+"""``kvgossip import``: write the keys of a file (``importing.py``) or of Redis (``redis_import/``)."""
 
 import argparse
+import os
+from importlib.util import find_spec
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
-from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import Listing
 
 
 def add_command(commands: Commands) -> None:
     parser = commands.add_parser(
         "import",
-        help="import keys from a file",
+        help="import keys from a file or from Redis",
         description="FILE can be a kvgossip export, the output of get -o json, an export from Consul (consul"
         " kv export) or etcd (etcdctl get --prefix '' -w json), Kubernetes ConfigMaps and Secrets, an .env"
         " file or flat JSON. The detected format is printed. Keys that already have the right value are not"
         " written again, so an interrupted import can be repeated. If any part of FILE is invalid, nothing"
         " is written. If an mv key has values on the node that FILE lacks, the key is skipped and the exit"
-        " code is 6, unless --siblings says what to do.",
+        " code is 6, unless --siblings says what to do. In place of FILE, a URL of the form"
+        " redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS, copies the strings, hashes"
+        " and sets of a running Redis with their TTLs. The password can also be in REDISCLI_AUTH. Whatever"
+        " cannot be copied is reported, and the exit code is then 8.",
         epilog="example: kvgossip import .env --prefix app/ --dry-run",
     )
     parser.add_argument(
@@ -24,10 +29,10 @@ def add_command(commands: Commands) -> None:
         metavar="FILE",
         nargs="?",
         default="-",
-        help="the file to import, optionally gzip-compressed; - is stdin, the default",
+        help="the file to import, optionally gzip-compressed, or a redis:// URL; - is stdin, the default",
     )
     parser.add_argument(
-        "--prefix", metavar="PREFIX", default="", help="a prefix to add to every key in FILE, such as app/"
+        "--prefix", metavar="PREFIX", default="", help="a prefix to add to every imported key, such as app/"
     )
     parser.add_argument("--dry-run", action="store_true", help="only list what would change")
     parser.add_argument(
@@ -54,14 +59,41 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.data.brought.config_maps import ConflictOptions
     from kvgossip.cli.data.importing import import_file
+    from kvgossip.cli.data.redis_import.url import is_redis_url
 
     if arguments.format is not None and not arguments.dry_run:
         arguments.parser.error("-o requires --dry-run")
+    preview = Listing(arguments.format) if arguments.dry_run else None
+    if is_redis_url(arguments.file):
+        return _run_for_redis(arguments, preview)
     return import_file(
         arguments.file,
         arguments.url,
         prefix=arguments.prefix,
         siblings=arguments.siblings,
         conflicts=ConflictOptions(qualify=arguments.qualify, last_wins=arguments.last_wins),
-        preview=Listing(arguments.format) if arguments.dry_run else None,
+        preview=preview,
     )
+
+
+def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> ExitCode:
+    from kvgossip.cli.data.redis_import.url import parse_redis_url
+
+    for_files = {
+        "--siblings": arguments.siblings,
+        "--qualify": arguments.qualify,
+        "--last-wins": arguments.last_wins,
+    }
+    for flag, value in for_files.items():
+        if value:
+            arguments.parser.error(f"{flag} applies only to files, not to an import from Redis")
+    try:
+        prefix = arguments.prefix.encode()
+    except UnicodeEncodeError:
+        arguments.parser.error("--prefix must be valid UTF-8")
+    url = parse_redis_url(arguments.file, os.environ)
+    if find_spec("redis") is None:
+        raise CommandError("importing from Redis requires redis-py: pip install 'kvgossip[redis]'")
+    from kvgossip.cli.data.redis_import.importing import import_redis
+
+    return import_redis(url, arguments.url, prefix=prefix, preview=preview)

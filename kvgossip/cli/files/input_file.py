@@ -7,6 +7,7 @@ from tempfile import TemporaryFile
 from typing import IO
 
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.client.nodes.node_url import without_secrets
 
 COPY_BYTES = 1 << 20
 
@@ -23,7 +24,7 @@ def opened(name: str) -> Iterator[IO[bytes]]:
     except BrokenPipeError:  # whoever reads our output has seen enough
         raise
     except OSError as error:
-        raise CommandError(f"{error.filename or name}: {error.strerror}") from None
+        raise CommandError(f"{without_secrets(str(error.filename or name))}: {error.strerror}") from None
 
 
 @contextmanager

@@ -17,6 +17,8 @@ class ExitCode(IntEnum):
     CONFLICT = 6
     SPREADING = 7
     """Written, but not on as many nodes yet as ``--copies`` asks for, or as ``leave`` needs."""
+    SKIPPED = 8
+    """An import from Redis ran to its end, but there was data that it could not copy."""
     INTERRUPTED = 130
     """As shells report SIGINT."""
 

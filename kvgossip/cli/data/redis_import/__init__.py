@@ -1,0 +1,1 @@
+"""``kvgossip import redis://…``: copy the strings, hashes and sets of a running Redis server."""

@@ -1,0 +1,171 @@
+"""A connection to a Redis server through redis-py, with errors that end a command.
+
+This is the only module that imports redis-py, which is an optional dependency. It uses RESP2 and raw replies,
+so every server version answers in the same form.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+import redis
+
+from kvgossip.cli.data.redis_import.url import PASSWORD_VARIABLE, RedisUrl
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+
+Command = tuple[str | bytes | int, ...]
+
+_DATABASE_LINE = re.compile(rb"^db(\d+):keys=(\d+)", re.MULTILINE)
+_REASON_CHARACTERS_MAX = 200
+
+
+class Rejected(Enum):
+    """An error reply that may concern only one key or one optional command."""
+
+    WRONG_TYPE = auto()
+    KEY_FORBIDDEN = auto()
+    UNAVAILABLE = auto()
+    """An optional command is unknown to the server, or forbidden to the user."""
+
+
+class Survey(NamedTuple):
+    key_count: int
+    other_databases: dict[int, int] | None
+    """The number of keys in each other database that has any; None if the server does not allow INFO."""
+
+
+class RedisConnection:
+    """Connects on first use. All methods raise ``CommandError``, whose message never has the password."""
+
+    def __init__(self, url: RedisUrl, timeout_s: float) -> None:
+        self._url = url
+        self._timeout_s = timeout_s
+        self._is_open = False
+        options: dict[str, Any] = {
+            "host": url.host,
+            "port": url.port,
+            "username": url.user or None,
+            "password": url.password,
+            "protocol": 2,
+            "socket_timeout": timeout_s,
+            "socket_connect_timeout": timeout_s,
+        }
+        if url.uses_tls:
+            options |= {"ssl_check_hostname": True, **url.tls_files}
+        self._connection: Any = (redis.SSLConnection if url.uses_tls else redis.Connection)(**options)
+
+    def survey(self) -> Survey:
+        """Check that the server is a standalone Redis, and count its keys."""
+        hello, info = self._exchange([("HELLO", 2), ("INFO",)])
+        greeting = dict(zip(hello[::2], hello[1::2], strict=False)) if isinstance(hello, list) else {}
+        text = info if isinstance(info, bytes) else b""
+        if greeting.get(b"mode") == b"cluster" or b"cluster_enabled:1" in text:
+            raise CommandError(
+                f"{self._url} is a node of a Redis Cluster, which import does not support; load each"
+                " shard's RDB file into a standalone Redis, and import from that"
+            )
+        if greeting.get(b"mode") == b"sentinel":
+            raise CommandError(f"{self._url} is a Redis Sentinel; use the address of the primary instead")
+        (key_count,) = self.run([("DBSIZE",)])
+        if not isinstance(key_count, int):
+            raise self._not_redis()
+        counts = {int(number): int(count) for number, count in _DATABASE_LINE.findall(text)}
+        counts.pop(self._url.database or 0, None)
+        return Survey(key_count, counts if text else None)
+
+    def run(self, commands: Sequence[Command], *, optional: str = "") -> list[Any]:
+        """Send the commands as one pipeline, and return a reply or a ``Rejected`` for each.
+
+        ``optional`` names a command that the caller can do without.
+        """
+        if not self._is_open and self._url.database:  # after the survey, since a cluster rejects SELECT
+            select = ("SELECT", self._url.database)
+            self._classify(select, self._exchange([select])[0], optional)
+        self._is_open = True
+        replies = zip(commands, self._exchange(commands), strict=True)
+        return [self._classify(command, reply, optional) for command, reply in replies]
+
+    def close(self) -> None:
+        self._connection.disconnect()
+
+    def _exchange(self, commands: Sequence[Command]) -> list[Any]:
+        if not commands:
+            return []
+        with self._translating_errors():
+            self._connection.send_packed_command(self._connection.pack_commands(commands))
+            return [self._read_reply() for _ in commands]
+
+    def _read_reply(self) -> Any:
+        try:
+            return self._connection.read_response()
+        except redis.ResponseError as error:
+            return error.with_traceback(None)
+
+    def _classify(self, command: Command, reply: Any, optional: str) -> Any:
+        if not isinstance(reply, redis.ResponseError):
+            return reply
+        name, text = str(command[0]), str(reply)
+        is_forbidden = isinstance(reply, redis.exceptions.NoPermissionError)
+        if text.startswith("WRONGTYPE"):
+            return Rejected.WRONG_TYPE
+        if is_forbidden and "permissions to access" in text:
+            return Rejected.KEY_FORBIDDEN
+        if name == optional:
+            return Rejected.UNAVAILABLE
+        remedy = "; the Redis user needs the permissions +@read +select +info" if is_forbidden else ""
+        raise CommandError(f"{self._url} rejected {name}: {self._reason(reply)}{remedy}")
+
+    @contextmanager
+    def _translating_errors(self) -> Iterator[None]:
+        url = self._url
+        try:
+            yield
+        except (redis.AuthenticationError, redis.ResponseError) as error:  # the latter: a reply to AUTH
+            if url.user or url.password:
+                raise CommandError(f"{url} rejected the user or password: {self._reason(error)}") from None
+            remedy = f"set {PASSWORD_VARIABLE}, or use redis://[USER]:PASSWORD@HOST"
+            raise CommandError(f"{url} requires a password; {remedy}") from None
+        except redis.BusyLoadingError:
+            message = f"{url} is still loading its data; try again when it has finished"
+            raise CommandError(message, ExitCode.UNHEALTHY) from None
+        except (redis.InvalidResponse, ValueError):
+            raise self._not_redis() from None
+        except redis.TimeoutError:
+            message = f"{url} did not respond within {self._timeout_s:g} s{self._advice()}"
+            raise CommandError(f"{message}, or raise --timeout", ExitCode.UNREACHABLE) from None
+        except redis.RedisError as error:
+            cause = error.__context__
+            reason = self._reason(cause.strerror or cause if isinstance(cause, OSError) else error)
+            what = "lost the connection to" if self._is_open else "cannot connect to"
+            raise CommandError(
+                f"{what} {url}: {reason}{self._advice(reason)}", ExitCode.UNREACHABLE
+            ) from None
+
+    def _advice(self, reason: str = "") -> str:
+        if "CERTIFICATE_VERIFY_FAILED" in reason:
+            return "; check the host name, or name the CA certificate with ?ssl_ca_certs=FILE"
+        if "CERTIFICATE_REQUIRED" in reason:
+            return "; name a client certificate with ?ssl_certfile=FILE&ssl_keyfile=FILE"
+        if self._is_open or "refused" in reason:
+            return "; check that Redis is running at that address"
+        if self._url.uses_tls:
+            return "; check that Redis accepts TLS at that address, and whether it needs a client certificate"
+        return "; check that Redis is running at that address, and use rediss:// if it requires TLS"
+
+    def _not_redis(self) -> CommandError:
+        return CommandError(f"{self._url} does not speak the Redis protocol; check the host and the port")
+
+    def _reason(self, error: object) -> str:
+        """The text of an error. A server that does not know AUTH repeats its arguments, so they are cut."""
+        text = str(error).partition(", with args")[0]
+        if self._url.password:
+            text = text.replace(self._url.password.decode(errors="replace"), "***")
+        return text[:_REASON_CHARACTERS_MAX].rstrip(". ")
+
+
+def survey(url: RedisUrl, timeout_s: float) -> Survey:
+    """``RedisConnection.survey`` on a connection of its own, which can have a shorter timeout."""
+    with closing(RedisConnection(url, timeout_s)) as connection:
+        return connection.survey()

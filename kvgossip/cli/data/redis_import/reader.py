@@ -1,0 +1,289 @@
+"""Read a Redis database page by page, as kvgossip keys and values.
+
+Each SCAN is followed by three pipelines: for the types of its keys, for their sizes, and for their contents
+and TTLs. The sizes split the last pipeline so that its replies fit in a few megabytes. A large hash or set is
+then read to its end with HSCAN or SSCAN.
+
+The database is live, so any reply may contradict an earlier one. A key whose type has changed is examined
+again, and every page is read together with its TTL.
+"""
+
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any, NamedTuple
+
+from kvgossip.cli.data.changes import BYTES_AT_ONCE
+from kvgossip.cli.data.redis_import.connection import Command, RedisConnection, Rejected
+from kvgossip.cli.data.redis_import.report import Skipped
+from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
+from kvgossip.errors import KeyNameError, LimitError
+from kvgossip.model.ids import Key, Kind, kind_of, make_element, make_key, make_whole
+from kvgossip.model.value import Value
+from kvgossip.service.keyspace.binary_names import escape_name
+
+SCAN_COUNT = 1_000
+"""The most keys or elements that one SCAN, HSCAN or SSCAN asks for."""
+ELEMENT_OVERHEAD_BYTES = 256
+"""Roughly what an element takes in this process, apart from its name and value."""
+UNKNOWN_ELEMENT_BYTES = 64 << 10
+"""The assumed size of an element on a server that does not allow MEMORY USAGE."""
+ATTEMPTS_MAX = 3
+
+_MISSING = -2
+"""The reply to PTTL for a key that does not exist."""
+_KINDS = {b"string": Kind.KV, b"hash": Kind.MAP, b"set": Kind.SET}
+_UNSUPPORTED = {b"list": "lists", b"zset": "sorted sets", b"stream": "streams"}
+_TOO_LARGE = f"the value is larger than {VALUE_BYTES_MAX >> 20} MiB"
+_FORBIDDEN = "the Redis user has no permission to read it"
+
+
+class Page(NamedTuple):
+    """A string, or some elements of a hash or set. The pages of one key follow each other."""
+
+    key: Key
+    rows: list[tuple[Key, Value]]
+    collection_expires_ms: int = 0
+    is_first: bool = True
+
+
+class Gone(NamedTuple):
+    """A key that expired or was deleted before it was read."""
+
+    name: bytes
+
+
+Finding = Page | Skipped | Gone
+
+
+@dataclass(slots=True)
+class _Source:
+    """A key of Redis that is being read."""
+
+    name: bytes
+    key: Key
+    length: int = 1
+    """The number of elements; 1 for a string."""
+    element_bytes: int = 0
+    """The length of a string, or the estimated size of an element."""
+
+    @property
+    def page_count(self) -> int:
+        return max(1, min(SCAN_COUNT, BYTES_AT_ONCE // (self.element_bytes + ELEMENT_OVERHEAD_BYTES)))
+
+    @property
+    def page_bytes(self) -> int:
+        return min(self.length, self.page_count) * (self.element_bytes + ELEMENT_OVERHEAD_BYTES)
+
+    def size_commands(self) -> list[Command]:
+        if kind_of(self.key) is Kind.KV:
+            return [("STRLEN", self.name)]
+        return [
+            ("HLEN" if kind_of(self.key) is Kind.MAP else "SCARD", self.name),
+            ("MEMORY", "USAGE", self.name),
+        ]
+
+    def read_command(self, cursor: bytes) -> Command:
+        if kind_of(self.key) is Kind.KV:  # unlike GET, this is bounded if the string has grown
+            return "GETRANGE", self.name, 0, VALUE_BYTES_MAX
+        return (
+            "HSCAN" if kind_of(self.key) is Kind.MAP else "SSCAN",
+            self.name,
+            cursor,
+            "COUNT",
+            self.page_count,
+        )
+
+
+@dataclass(slots=True)
+class _Reply:
+    """The reply to a ``read_command``, with expiry times by the node's clock, or 0 for none."""
+
+    content: Any
+    exists: bool
+    expires_ms: int
+    field_expires_ms: Sequence[int] = ()
+
+
+class Reader:
+    """``now_ms`` is the clock of the node, from which TTLs count. ``prefix`` is put before each name."""
+
+    def __init__(self, connection: RedisConnection, prefix: bytes, now_ms: Callable[[], int]) -> None:
+        self._connection = connection
+        self._prefix = prefix
+        self._now_ms = now_ms
+        self._has_field_ttls = True
+
+    def __iter__(self) -> Iterator[Finding]:
+        """Raises ``CommandError``."""
+        cursor = b"0"
+        while True:
+            ((cursor, names),) = self._connection.run([("SCAN", cursor, "COUNT", SCAN_COUNT)])
+            names = list(dict.fromkeys(names))
+            for _ in range(ATTEMPTS_MAX):
+                names = yield from self._read_keys(names)
+            yield from (Skipped("it kept changing while it was read", name) for name in names)
+            if cursor == b"0":
+                return
+
+    def _read_keys(self, names: Sequence[bytes]) -> Generator[Finding, None, list[bytes]]:
+        """Returns the names that have to be examined again."""
+        sources, changed = [], []
+        for name, type_name in zip(names, self._connection.run([("TYPE", n) for n in names]), strict=True):
+            found = self._identify(name, type_name)
+            if isinstance(found, _Source):
+                sources.append(found)
+            else:
+                yield found
+        readable = []
+        for source in self._measure(sources):
+            if kind_of(source.key) is Kind.KV and source.element_bytes > VALUE_BYTES_MAX:
+                yield Skipped(_TOO_LARGE, source.name)
+            else:
+                readable.append(source)
+        for group in _in_groups(readable):
+            for source, reply in zip(group, self._read_pages(group, b"0"), strict=True):
+                if not reply.exists:
+                    yield Gone(source.name)
+                elif _has_changed(source, reply):
+                    changed.append(source.name)
+                elif kind_of(source.key) is not Kind.KV:
+                    yield from self._read_collection(source, reply)
+                elif len(reply.content) > VALUE_BYTES_MAX:
+                    yield Skipped(_TOO_LARGE, source.name)
+                else:
+                    yield Page(source.key, [(source.key, Value(reply.content, "", reply.expires_ms))])
+        return changed
+
+    def _identify(self, name: bytes, type_name: bytes | Rejected) -> _Source | Skipped | Gone:
+        if isinstance(type_name, Rejected):
+            return Skipped(_FORBIDDEN, name)
+        if type_name == b"none":
+            return Gone(name)
+        if type_name not in _KINDS:
+            what = _UNSUPPORTED.get(type_name, f"module types ({repr(type_name[:20])[2:-1]})")
+            return Skipped(f"{what} are not supported", name)
+        kind, full_name = _KINDS[type_name], self._prefix + name
+        try:
+            return _Source(name, (make_key if kind is Kind.KV else make_whole)(kind, full_name))
+        except LimitError:
+            subject = "with the prefix, the name" if self._prefix else "the name"
+            return Skipped(f"{subject} is longer than {KEY_BYTES_MAX:,} bytes", name)
+        except KeyNameError:
+            if kind is not Kind.KV and b"\0" in full_name:
+                return Skipped("the name of a hash or set contains a zero byte", name)
+            return Skipped("the name is not valid UTF-8" if full_name else "the name is empty", name)
+
+    def _measure(self, sources: Sequence[_Source]) -> Sequence[_Source]:
+        """Fill in the sizes. A key that has changed meanwhile is noticed when it is read."""
+        commands = [command for source in sources for command in source.size_commands()]
+        replies = iter(self._connection.run(commands, optional="MEMORY"))
+        for source in sources:
+            length = size if isinstance(size := next(replies), int) else 0
+            if kind_of(source.key) is Kind.KV:
+                source.element_bytes = length
+            else:
+                source.length, usage = max(length, 1), next(replies)
+                source.element_bytes = (
+                    usage // source.length if isinstance(usage, int) else UNKNOWN_ELEMENT_BYTES
+                )
+        return sources
+
+    def _read_pages(self, sources: Sequence[_Source], cursor: bytes) -> list[_Reply]:
+        commands = [command for one in sources for command in (one.read_command(cursor), ("PTTL", one.name))]
+        now_ms = self._now_ms()
+        raw = self._connection.run(commands)
+        replies = [
+            _Reply(content, ttl_ms != _MISSING, _expiry(now_ms, ttl_ms))
+            for content, ttl_ms in zip(raw[::2], raw[1::2], strict=True)
+        ]
+        if self._has_field_ttls:
+            self._read_field_ttls(zip(sources, replies, strict=True))
+        return replies
+
+    def _read_field_ttls(self, pages: Iterable[tuple[_Source, _Reply]]) -> None:
+        """Since Redis 7.4 and Valkey 9, a field can have its own TTL."""
+        hashes = [
+            (source.name, reply.content[1][::2], reply)
+            for source, reply in pages
+            if kind_of(source.key) is Kind.MAP and isinstance(reply.content, list) and reply.content[1]
+        ]
+        now_ms = self._now_ms()
+        commands: list[Command] = [
+            ("HPTTL", name, "FIELDS", len(fields), *fields) for name, fields, _ in hashes
+        ]
+        for (*_, reply), ttls in zip(hashes, self._connection.run(commands, optional="HPTTL"), strict=True):
+            if ttls is Rejected.UNAVAILABLE:
+                self._has_field_ttls = False
+            elif isinstance(ttls, list):
+                reply.field_expires_ms = [_expiry(now_ms, ttl_ms) for ttl_ms in ttls]
+
+    def _read_collection(self, source: _Source, reply: _Reply) -> Iterator[Finding]:
+        is_first = True
+        while True:
+            cursor, items = reply.content
+            rows = yield from _rows_of(source, items, reply.field_expires_ms)
+            yield Page(source.key, rows, reply.expires_ms, is_first)
+            if cursor == b"0":
+                return
+            element_count = len(items) // 2 if kind_of(source.key) is Kind.MAP else len(items)
+            if element_count:  # halving the old estimate lets the pages grow only gradually
+                source.element_bytes = max(source.element_bytes // 2, sum(map(len, items)) // element_count)
+            is_first, expires_ms = False, reply.expires_ms
+            (reply,) = self._read_pages([source], cursor)
+            if not reply.exists and 0 < expires_ms <= self._now_ms():
+                return  # the pages that were copied have expired too
+            if not reply.exists or isinstance(reply.content, Rejected):
+                reason = "it was deleted or replaced while it was read, so the node may have a part of it"
+                yield Skipped(reason, source.name, noun="incomplete key")
+                return
+
+
+def _rows_of(
+    source: _Source, items: Sequence[bytes], field_expires_ms: Sequence[int]
+) -> Generator[Skipped, None, list[tuple[Key, Value]]]:
+    is_hash = kind_of(source.key) is Kind.MAP
+    noun, rows = "field" if is_hash else "member", []
+    for index, name in enumerate(islice(items, 0, None, 2 if is_hash else 1)):
+        body = items[2 * index + 1] if is_hash else b""
+        if len(body) > VALUE_BYTES_MAX:
+            yield Skipped(_TOO_LARGE, source.name, name, noun)
+            continue
+        try:
+            key = make_element(source.key, escape_name(name))
+        except LimitError:
+            reason = f"the names of the key and the {noun} total more than {KEY_BYTES_MAX - 1:,} bytes"
+            yield Skipped(reason, source.name, name, noun)
+        else:
+            rows.append((key, Value(body, "", field_expires_ms[index] if field_expires_ms else 0)))
+    return rows
+
+
+def _has_changed(source: _Source, reply: _Reply) -> bool:
+    """True if a first page shows that the key has another type now, or was missing for a moment."""
+    if isinstance(reply.content, Rejected):
+        return True
+    if kind_of(source.key) is Kind.KV:
+        return not reply.content and source.element_bytes > 0
+    return bool(reply.content == [b"0", []])
+
+
+def _expiry(now_ms: int, ttl_ms: int | Rejected) -> int:
+    """The expiry time for a reply to PTTL or HPTTL. A field that has just vanished expires at once."""
+    if isinstance(ttl_ms, Rejected) or ttl_ms == -1:
+        return 0
+    return min(now_ms + ttl_ms, STAMP_MS_MAX)
+
+
+def _in_groups(sources: Iterable[_Source]) -> Iterator[list[_Source]]:
+    """As many keys at a time as have first pages of about ``BYTES_AT_ONCE`` together."""
+    group: list[_Source] = []
+    size = 0
+    for source in sources:
+        if group and size + source.page_bytes > BYTES_AT_ONCE:
+            yield group
+            group, size = [], 0
+        group.append(source)
+        size += source.page_bytes
+    if group:
+        yield group

@@ -1,0 +1,113 @@
+"""What an import from Redis has copied and skipped. Its size does not depend on the number of keys."""
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import NamedTuple
+
+from kvgossip.cli.terminal.names import escape_fully
+from kvgossip.cli.terminal.plural import counted
+from kvgossip.model.ids import Kind
+
+EXAMPLES_MAX = 3
+EXAMPLE_BYTES_MAX = 40
+REASONS_MAX = 50
+"""Servers name the module types, so the number of reasons needs a limit."""
+
+_NOUNS = {Kind.KV: ("string", "strings"), Kind.MAP: ("hash", "hashes"), Kind.SET: ("set", "sets")}
+
+
+class Outcome(Enum):
+    """What became of a key. Later members outrank earlier ones if its pages differ."""
+
+    UNCHANGED = auto()
+    COPIED = auto()
+    FAILED = auto()
+
+
+class Skipped(NamedTuple):
+    """A key, or one field or member of it, that cannot be copied."""
+
+    reason: str
+    name: bytes
+    element: bytes | None = None
+    noun: str = "key"
+
+
+@dataclass(slots=True)
+class _Group:
+    count: int = 0
+    examples: list[str] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class Report:
+    is_dry_run: bool
+    outcomes: Counter[tuple[Outcome, Kind]] = field(default_factory=Counter)
+    element_count: int = 0
+    """The fields and members that have been compared with the node."""
+    gone_count: int = 0
+    """The keys that expired or were deleted between SCAN and their read."""
+    _skipped: dict[tuple[str, str], _Group] = field(default_factory=dict)
+
+    def skip(self, skipped: Skipped) -> None:
+        label = skipped.noun, skipped.reason
+        if label not in self._skipped and len(self._skipped) >= REASONS_MAX:
+            label = skipped.noun, "other reasons"
+        group = self._skipped.setdefault(label, _Group())
+        group.count += 1
+        if len(group.examples) < EXAMPLES_MAX:
+            element = "" if skipped.element is None else f"{_quoted(skipped.element)} in "
+            group.examples.append(element + _quoted(skipped.name))
+
+    @property
+    def has_skipped(self) -> bool:
+        return bool(self._skipped)
+
+    @property
+    def key_count(self) -> int:
+        """The number of keys that have been dealt with."""
+        return self.outcomes.total() + self.gone_count + self._skipped_counts()["key"]
+
+    def count(self, outcome: Outcome) -> int:
+        return sum(self.outcomes[outcome, kind] for kind in _NOUNS)
+
+    def summary(self) -> str:
+        """For example ``copied 3 keys (2 strings, 1 hash); 5 unchanged; skipped 1 key``."""
+        kinds = [
+            counted(count, *nouns)
+            for kind, nouns in _NOUNS.items()
+            if (count := self.outcomes[Outcome.COPIED, kind])
+        ]
+        copied = (
+            f"{'would copy' if self.is_dry_run else 'copied'} {counted(self.count(Outcome.COPIED), 'key')}"
+        )
+        parts = [f"{copied} ({', '.join(kinds)})" if kinds else copied]
+        others = {
+            "unchanged": self.count(Outcome.UNCHANGED),
+            "expired or deleted during the import": self.gone_count,
+            "failed": self.count(Outcome.FAILED),
+        }
+        parts += [f"{count:,} {what}" for what, count in others.items() if count]
+        if skipped := [counted(count, noun) for noun, count in self._skipped_counts().items()]:
+            parts.append(f"skipped {', '.join(skipped)}")
+        return "; ".join(parts)
+
+    def skipped_lines(self) -> Iterator[str]:
+        """Each reason with its count, and below it a few names."""
+        for (noun, reason), group in sorted(self._skipped.items(), key=lambda item: -item[1].count):
+            more = group.count - len(group.examples)
+            yield f"kvgossip: skipped {counted(group.count, noun)}: {reason}"
+            yield f"  {', '.join(group.examples)}" + (f" and {more:,} more" if more else "")
+
+    def _skipped_counts(self) -> Counter[str]:
+        counts: Counter[str] = Counter()
+        for (noun, _), group in self._skipped.items():
+            counts[noun] += group.count
+        return counts
+
+
+def _quoted(name: bytes) -> str:
+    text = escape_fully(name[:EXAMPLE_BYTES_MAX].decode(errors="surrogateescape"))
+    return f'"{text}"' if len(name) <= EXAMPLE_BYTES_MAX else f'"{text}..."'
