@@ -44,6 +44,8 @@ TYPES_SINCE = 5
 """Who tells this or more understands numbers that clients add to, renewals, sets and maps."""
 HANDOVER_SINCE = 6
 """Who tells this or more answers a node that leaves, and asks which writes it holds."""
+RANGES_SINCE = 6
+"""A node with at least this feature level can be asked whether it has a range of writes."""
 BACKLOG_SINCE = 6
 """A node with at least this feature level postpones anti-entropy while a peer announces more of a backlog,
 and can fetch several large entries over a slow link without letting them time out."""

@@ -13,20 +13,12 @@ from kvgossip.api.port.connection import Connection
 from kvgossip.api.port.heads import Heads
 from kvgossip.api.router import Router
 from kvgossip.api.short_path import ShortPath
+from kvgossip.runtime.listening.listener import LAST_LINGER_S, RECLAIM_AFTER_S, watches_max
 from kvgossip.runtime.node import Node
 from kvgossip.service.service import Service
 
-RECLAIM_AFTER_S = 1.0
-"""A connection that was used more recently than this is not closed for a new one."""
 LINGERING_MAX = 100
 """How many connections may wait for their clients to close them. Further ones are closed at once."""
-FILES_KEPT = 2 * connection.CONNECTIONS_MAX
-"""Files that watches leave to other connections, to the database and to other nodes."""
-WATCHES_MIN = 64
-FILES_UNLIMITED = 1 << 16
-
-LAST_LINGER_S = 0.2
-"""How long a node that stops waits for them: as long as a request may be on its way."""
 _POLL_S = 0.01
 
 
@@ -44,7 +36,7 @@ class Connections:
         self.closes_after_s = closing_time_s(node.settings.tuning.connection_idle_ms)
         self.short_path = ShortPath(service, self.heads, closes_after_s=self.closes_after_s)
         self.is_ending = False
-        self.watches_max = max(WATCHES_MIN, files_max() - FILES_KEPT)
+        self.watches_max = watches_max()
         self.opened: set[Connection] = set()
         """All that are not lost."""
         self._watching: set[Connection] = set()
@@ -108,6 +100,10 @@ class Connections:
         ):
             await asyncio.sleep(_POLL_S)
 
+    def abort(self) -> None:
+        for left in list(self.opened):
+            left.abort()
+
     def _reclaim(self) -> bool:
         """Close the connection that has been idle for longest. False if each was in use a moment ago."""
         latest_s = asyncio.get_running_loop().time() - RECLAIM_AFTER_S
@@ -117,11 +113,3 @@ class Connections:
             if served.end_if_idle():
                 return True
         return False
-
-
-def files_max() -> int:
-    """How many files this process may have open."""
-    import resource  # Windows has none
-
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return FILES_UNLIMITED if soft == resource.RLIM_INFINITY else soft

@@ -124,6 +124,7 @@ class Node(AsyncClient):
             ends.callback(log.close)
             ports = ClientPorts(settings.listen if self._is_served else None)
             ends.push_async_callback(ports.close)
+            ports.bind_redis(settings.redis_listen)
             peer_socket = None
             if settings.peer_listen is None:
                 host = Endpoint.parse(settings.peer_place).host

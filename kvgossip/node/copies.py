@@ -13,8 +13,10 @@ from dataclasses import dataclass, field
 from enum import Enum
 from random import Random
 
+from kvgossip.config import RANGES_SINCE
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
+from kvgossip.model.runs import holds_all
 from kvgossip.node.contract.effects import Done
 from kvgossip.node.contract.results import Ticket
 from kvgossip.node.contract.status import Copies, MemberCopy, state_of
@@ -23,7 +25,7 @@ from kvgossip.node.writing.staging import Staging
 from kvgossip.protocol.members.member_table import MemberTable
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.codec import WRITE_WAIT_MS_MAX
-from kvgossip.wire.messages import WriteAsk, WriteTold
+from kvgossip.wire.messages import RangeAsk, WriteAsk, WriteTold
 
 FIRST_ASKED = 32
 """Members that are asked at first whether they have a write."""
@@ -50,6 +52,9 @@ class Goal:
 
     count: int | Part
     zone: str | None = None
+    first: int = 0
+    """Unless this is 0, a node counts only if it also has the earlier writes of the same writer, from this
+    counter on. A node of release 0.3.0 cannot be asked that."""
 
     def find_count(self, node_count: int) -> int:
         """How many nodes that is, of ``node_count``."""
@@ -66,6 +71,7 @@ class Goal:
 class _Question:
     ticket: Ticket
     dot: Dot
+    first: int
     counted: frozenset[ReplicaId]
     """The members that count."""
     needed: int | None
@@ -114,7 +120,7 @@ class CopyChecks:
         self._questions: dict[int, _Question] = {}
         self._next_number = start_number >> 1
         """So an answer to an earlier start answers no question of this one."""
-        self._waiting: dict[tuple[Address, int], tuple[Dot, int]] = {}
+        self._waiting: dict[tuple[Address, int], tuple[WriteAsk | RangeAsk, int]] = {}
         """What others wait for, and until when."""
         self._wake_ms: int | None = None
 
@@ -128,13 +134,15 @@ class CopyChecks:
         me, others = self._table.me, self._table.waited_for()
         zone = None if goal is None else goal.zone
         counted = [m.replica for m in (me, *(p.member for p in others)) if zone is None or m.zone == zone]
-        asked = self._find_able()
+        first_counter = (0 if goal is None else goal.first) or dot.counter
+        asked = self._find_able(is_range=first_counter < dot.counter)
         if goal is not None and len(asked) > FIRST_ASKED:
             self._rng.shuffle(asked)
         first = len(asked) if goal is None else FIRST_ASKED
         question = _Question(
             ticket,
             dot,
+            first_counter,
             frozenset(counted),
             None if goal is None else goal.find_count(len(counted)),
             now_ms + (TOLD_MS_MAX if goal is None else min(wait_ms, WRITE_WAIT_MS_MAX)),
@@ -164,19 +172,18 @@ class CopyChecks:
 
     # -- the nodes that answer
 
-    def handle_ask(self, sender: Address, ask: WriteAsk, now_ms: int) -> None:
-        has_it = self._staging.committed_clock.covers(ask.dot)
+    def handle_ask(self, sender: Address, ask: WriteAsk | RangeAsk, now_ms: int) -> None:
+        has_it = self._has(ask)
         if has_it or not ask.wait_ms or len(self._waiting) >= WAITING_MAX:
             self._outbox.send(sender, WriteTold(ask.number, has_it))
         else:
-            self._waiting[sender, ask.number] = ask.dot, now_ms + ask.wait_ms
+            self._waiting[sender, ask.number] = ask, now_ms + ask.wait_ms
             self._wake_by(now_ms + ask.wait_ms)
 
     def handle_committed(self) -> None:
         """This node's committed clock may have grown."""
         if self._waiting:
-            clock = self._staging.committed_clock
-            self._answer(name for name, (dot, _) in self._waiting.items() if clock.covers(dot))
+            self._answer(name for name, (ask, _) in self._waiting.items() if self._has(ask))
 
     # -- time
 
@@ -190,7 +197,8 @@ class CopyChecks:
                 question.again_ms = now_ms + AGAIN_MS
                 # Also those that have come back meanwhile, and those that did not have it.
                 yes = {replica for replica, has_it in question.answers.items() if has_it}
-                question.asked |= {peer: replica for peer, replica in self._find_able() if replica not in yes}
+                able = self._find_able(is_range=question.first < question.dot.counter)
+                question.asked |= {peer: replica for peer, replica in able if replica not in yes}
                 self._ask(number, question, question.asked, now_ms)
         self._answer(name for name, (_, ends_ms) in self._waiting.items() if ends_ms <= now_ms)
         moments = [min(question.again_ms, question.ends_ms) for question in self._questions.values()]
@@ -205,8 +213,7 @@ class CopyChecks:
         is_awake = not moments or (self._wake_ms is not None and self._wake_ms <= min(moments))
         assert is_awake, "nobody looks at a question when its time is up"
         assert len(self._waiting) <= WAITING_MAX
-        clock = self._staging.committed_clock
-        is_told = not any(clock.covers(dot) for dot, _ in self._waiting.values())
+        is_told = not any(self._has(ask) for ask, _ in self._waiting.values())
         assert is_told, "a node waits to hear of a write that is here"
         for question in self._questions.values():
             assert not question.is_reached, "a client waits for copies that are there"
@@ -214,21 +221,29 @@ class CopyChecks:
 
     # -- details
 
-    def _find_able(self) -> list[tuple[Address, ReplicaId]]:
+    def _has(self, ask: WriteAsk | RangeAsk) -> bool:
+        writer, last = ask.dot
+        first = min(ask.first, last) if isinstance(ask, RangeAsk) else last
+        return holds_all(self._staging.committed_clock.ranges.get(writer, ()), ((first, last),))
+
+    def _find_able(self, *, is_range: bool) -> list[tuple[Address, ReplicaId]]:
         """The members that can answer."""
-        return sorted((peer.member.peer, peer.member.replica) for peer in self._table.live())
+        members = [peer.member for peer in self._table.live()]
+        return sorted((m.peer, m.replica) for m in members if not is_range or m.features >= RANGES_SINCE)
 
     def _ask(self, number: int, question: _Question, asked: Iterable[Address], now_ms: int) -> None:
         wait_ms = 0 if question.needed is None else question.ends_ms - now_ms
+        dot, first = question.dot, question.first
+        ask = RangeAsk(number, dot, wait_ms, first) if first < dot.counter else WriteAsk(number, dot, wait_ms)
         for address in asked:
-            self._outbox.send(address, WriteAsk(number, question.dot, wait_ms))
+            self._outbox.send(address, ask)
 
     def _answer(self, names: Iterable[tuple[Address, int]]) -> None:
         """Answer some of those that wait."""
         for name in list(names):
-            dot, _ = self._waiting.pop(name)
+            ask, _ = self._waiting.pop(name)
             sender, number = name
-            self._outbox.send(sender, WriteTold(number, self._staging.committed_clock.covers(dot)))
+            self._outbox.send(sender, WriteTold(number, self._has(ask)))
 
     def _end_if_told(self, number: int, question: _Question) -> bool:
         is_told = question.is_reached if question.needed is not None else not question.asked

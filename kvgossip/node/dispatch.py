@@ -100,7 +100,7 @@ class Dispatch:
                 self._machines.checks.handle_ask(sender, message)
             case m.RootAnswer():
                 self._machines.checks.handle_answer(sender, message)
-            case m.WriteAsk():
+            case m.WriteAsk() | m.RangeAsk():
                 self._machines.copies.handle_ask(sender, message, now_ms)
             case m.WriteTold():
                 self._machines.copies.handle_told(sender, message)

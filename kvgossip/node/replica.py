@@ -29,7 +29,7 @@ from kvgossip.model.tokens.session import Session
 from kvgossip.node.commits import Commits
 from kvgossip.node.contract.effects import Commit, Done, Effect, Now
 from kvgossip.node.contract.identity import NodeProfile, next_identity
-from kvgossip.node.contract.results import Left, Outcomes, Refusal, Refused, Ticket, Unneeded, Written
+from kvgossip.node.contract.results import Left, Outcome, Outcomes, Refusal, Refused, Ticket, Unneeded
 from kvgossip.node.contract.status import Checked, Lag, MemberStatus, Status
 from kvgossip.node.copies import Goal
 from kvgossip.node.dispatch import Dispatch
@@ -44,7 +44,8 @@ from kvgossip.node.watches.watch import Target, Watch
 from kvgossip.node.writing.changes import Change, Drop, Write
 from kvgossip.node.writing.local_writes import keys_read_by, stage_change, stage_write
 from kvgossip.node.writing.merge_job import RumorOrigin
-from kvgossip.node.writing.rows import RowError
+from kvgossip.node.writing.rows import RowError, Rows
+from kvgossip.node.writing.transaction import StagedStore, Transaction
 from kvgossip.store.base import Batch, Store
 
 __all__ = ["NodeProfile", "Replica"]
@@ -115,27 +116,32 @@ class Replica:
         if refused is not None:
             self._journal.add(Done(ticket, Outcomes.refused(refused, len(writes))))
             return ticket
-        ahead = self._staging.read_ahead(keys_read_by(writes))
-        corrected, seed = self._clock.corrected(now), self._staging.seed
-        lack_of_room = self._admission.refusal_of_values()
-        outcomes: list[Written | Unneeded | Refused | RowError] = []
-        for write in writes:
-            try:
-                if not isinstance(write, Write):
-                    refused = None if isinstance(write, Drop) else lack_of_room
-                    refused = refused or self._peers.refusal_of_types()
-                    outcome = refused or stage_change(self._staging, write, corrected, self._journal)
-                    outcomes.append(outcome)
-                    continue
-                refused = None if write.value is None else lack_of_room  # a delete frees space
-                if write.key[0] > _LAST_OLD_KIND:
-                    refused = refused or self._peers.refusal_of_types()
-                outcomes.append(refused or stage_write(self._staging, write, corrected, seed, ahead))
-            except (CorruptRowError, EncodingError) as error:
-                outcomes.append(error)
-        self._staging.answer(ticket, Outcomes(tuple(outcomes)))
-        if self._staging.has_answers or self._outbox.messages or self._roster.has_work():
-            self._react(now)
+        return self._answer_writes(ticket, self._stage_writes(writes, self._clock.corrected(now)), now)
+
+    def transact(self, body: Callable[[Transaction], None], now: Now) -> Ticket:
+        """Call ``body``, which may read and write. ``Done`` carries ``Outcomes`` once all that is durable.
+
+        The first outcome is that of the commit, ``Unneeded`` or ``Refused``. Those of the writes follow.
+        """
+        ticket, staging, corrected = self._take_ticket(), self._staging, self._clock.corrected(now)
+        staged, refused = StagedStore(self._machines.store, staging), self._admission.refusal()
+
+        def stage(writes: Sequence[Change]) -> list[Outcome]:
+            refusal = refused or self._admission.refusal()
+            if refusal is not None:
+                return [refusal] * len(writes)
+            staged.note(writes)
+            return self._stage_writes(writes, corrected)
+
+        if refused is None:
+            transaction = Transaction(Rows(staged), stage, lambda: staging.clock, corrected.wall_ms)
+        else:  # perhaps no commit will follow, so it must not read what waits for one
+            transaction = Transaction(self._rows, stage, lambda: self.clock, corrected.wall_ms)
+        body(transaction)
+        outcomes = [Unneeded(), *transaction.outcomes]
+        if refused is None:
+            return self._answer_writes(ticket, outcomes, now)
+        self._journal.add(Done(ticket, Outcomes(tuple(outcomes))))
         return ticket
 
     def check(self, now: Now) -> Ticket:
@@ -369,6 +375,20 @@ class Replica:
         """The same without decoding, for who only counts."""
         return self._rows.scan_bytes(start, end, rows_max=rows_max, bytes_max=bytes_max)
 
+    def hash_of(self, key: Key) -> int:
+        """The position of a key in the Merkle tree: 64 bits, the same on all nodes of a cluster."""
+        return self._staging.hash_of(key)
+
+    def find_keys(self, first_hash: int, last_hash: int, *, rows_max: int) -> list[Key]:
+        """The keys of the rows between two such positions, in their order. Raises ``CorruptRowError``."""
+        places = self._machines.store.scan_places(first_hash, last_hash, rows_max=rows_max, after=None)
+        return [key for _, key in places]
+
+    @property
+    def may_have_collections(self) -> bool:
+        """False if this node has never stored or staged a set or a map."""
+        return self._staging.has_types
+
     def status(self) -> Status:
         root = self._machines.store.tree.root
         return Status(
@@ -570,6 +590,33 @@ class Replica:
     def _take_ticket(self) -> Ticket:
         self._next_ticket += 1
         return Ticket(self._next_ticket - 1)
+
+    def _stage_writes(self, writes: Sequence[Change], corrected: Now) -> list[Outcome]:
+        ahead = self._staging.read_ahead(keys_read_by(writes))
+        seed = self._staging.seed
+        lack_of_room = self._admission.refusal_of_values()
+        outcomes: list[Outcome] = []
+        for write in writes:
+            try:
+                if not isinstance(write, Write):
+                    refused = None if isinstance(write, Drop) else lack_of_room
+                    refused = refused or self._peers.refusal_of_types()
+                    outcome = refused or stage_change(self._staging, write, corrected, self._journal)
+                    outcomes.append(outcome)
+                    continue
+                refused = None if write.value is None else lack_of_room  # a delete frees space
+                if write.key[0] > _LAST_OLD_KIND:
+                    refused = refused or self._peers.refusal_of_types()
+                outcomes.append(refused or stage_write(self._staging, write, corrected, seed, ahead))
+            except (CorruptRowError, EncodingError) as error:
+                outcomes.append(error)
+        return outcomes
+
+    def _answer_writes(self, ticket: Ticket, outcomes: list[Outcome], now: Now) -> Ticket:
+        self._staging.answer(ticket, Outcomes(tuple(outcomes)))
+        if self._staging.has_answers or self._outbox.messages or self._roster.has_work():
+            self._react(now)
+        return ticket
 
     def _react_to_news(self, now: Now, *concerned: Machine) -> None:
         """``_react`` for the most frequent inputs: those of a write that is committed or spread.

@@ -23,6 +23,7 @@ KINDS: dict[type, str] = {
     m.RootAsk: "check",
     m.RootAnswer: "check",
     m.WriteAsk: "check",
+    m.RangeAsk: "check",
     m.WriteTold: "check",
     m.HandoverAsk: "check",
     m.HandoverTold: "check",

@@ -12,7 +12,8 @@ from kvgossip.node.contract.results import Outcome, Outcomes, Refusal, Refused, 
 from kvgossip.node.contract.status import Copies
 from kvgossip.node.copies import Goal
 from kvgossip.node.writing.changes import NO_CONDITION, Change, Condition
-from kvgossip.runtime.engine import Engine, Reply
+from kvgossip.runtime.engine import Body, Engine, Reply
+from kvgossip.runtime.measuring.nx_conflicts import NxConflicts
 
 _STOPPING = Refused(Refusal.OVERLOADED, "the node is stopping: use another node")
 
@@ -82,6 +83,17 @@ class ClientWrites:
             reply(_STOPPING)
         else:
             self._running().write(writes, reply)
+
+    def begin_transaction(self, body: Body, reply: Reply) -> None:
+        """Read and write in one step, as ``Engine.transact`` describes."""
+        if self._is_stopping:
+            reply(_STOPPING)
+        else:
+            self._running().transact(body, reply)
+
+    @property
+    def nx_conflicts(self) -> NxConflicts:
+        return self._running().nx_conflicts
 
     async def find_copies(self, dot: Dot, *, goal: Goal | None = None, wait_ms: int = 0) -> Copies:
         """Which members say that they have a write: now, or once ``goal`` is reached or the time is up."""

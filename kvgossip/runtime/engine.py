@@ -41,6 +41,7 @@ from kvgossip.node.replica import Replica
 from kvgossip.node.vital_signs import Vitals
 from kvgossip.node.watches.watch import Target, Watch
 from kvgossip.node.writing.changes import Change, Condition, Write
+from kvgossip.node.writing.transaction import Transaction
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.commit_delay import CommitDelay
 from kvgossip.runtime.disk_writer import StoreWriter
@@ -48,6 +49,7 @@ from kvgossip.runtime.laboratory import Laboratory
 from kvgossip.runtime.links.transport import Transport
 from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.measuring.measures import Measures
+from kvgossip.runtime.measuring.nx_conflicts import NxConflicts
 from kvgossip.runtime.measuring.trace import ReadableTrace
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.store.base import Batch, Store
@@ -80,6 +82,8 @@ _new = tuple.__new__
 P = ParamSpec("P")
 Reply = Callable[[Result | KvGossipError], None]
 """Called once, on the loop, with the result of a request. With an error, nothing was done."""
+Body = Callable[[Transaction], None]
+_Asked = Write | Sequence[Change] | Body
 
 
 class Engine:
@@ -113,6 +117,7 @@ class Engine:
         """Set when the disk begins to refuse what clients write, and when it takes that again."""
         self.internal_errors = 0
         """Inputs and effects that failed in an unforeseen way; each is in the log."""
+        self.nx_conflicts = NxConflicts(log.write)
         self._replica = replica
         self._store = store
         self._read_cache = read_cache
@@ -129,7 +134,7 @@ class Engine:
         self._writes = measures.writes
         self._transport: Transport | None = None
         self._first_commit: asyncio.Future[None] = self._loop.create_future()
-        self._gathered: deque[tuple[Write | Sequence[Change], int | None, Reply, int]] = deque()
+        self._gathered: deque[tuple[_Asked, int | None, Reply, int]] = deque()
         """Writes that are not staged yet: more may come with them, or too many others wait."""
         self._gathered_before = 0
         """How many the last pump has left."""
@@ -200,6 +205,11 @@ class Engine:
             len(write.value.body) for write in writes if isinstance(write, Write) and write.value is not None
         )
         self._gather(writes, len(writes), reply, size)
+
+    def transact(self, body: Body, reply: Reply) -> None:
+        """Run ``body`` in its turn among the writes. ``reply`` gets ``Unneeded`` once all that it has read
+        and written is durable. It may get a ``Refused`` instead, also without a call of ``body``."""
+        self._gather(body, None, reply, 0)
 
     def check(self, reply: Reply) -> None:
         self._answer(self._replica.check(read_now()), reply)
@@ -303,6 +313,7 @@ class Engine:
         self._has_commit_failed = error is not None
         if error is None:
             self._read_cache.invalidate(batch.changes)
+            self.nx_conflicts.handle_committed(batch.changes)
             self._feed_while_closing(self._replica.handle_committed, batch, read_now())
             self._delay.handle_committed(len(batch.changes), time.monotonic())
         else:
@@ -357,7 +368,7 @@ class Engine:
             self._note_internal_error()
         self._want_pump()
 
-    def _gather(self, asked: Write | Sequence[Change], count: int | None, reply: Reply, size: int) -> None:
+    def _gather(self, asked: _Asked, count: int | None, reply: Reply, size: int) -> None:
         """``count`` is None for one write; ``size`` that of its values."""
         size += WRITE_BYTES if count is None else count * WRITE_BYTES
         if self._gathered and self._gathered_bytes + size > self._gathered_bytes_max:
@@ -373,7 +384,10 @@ class Engine:
         """Stage what was asked for, in groups, as far as there is room and time."""
         until_s = time.monotonic() + STAGING_S
         while self._may_stage():
-            self._stage_group()
+            if callable(self._gathered[0][0]):
+                self._stage_transactions(until_s)
+            else:
+                self._stage_group()
             if time.monotonic() >= until_s:
                 return
 
@@ -393,12 +407,12 @@ class Engine:
         writes: list[Change] = []
         replies: list[tuple[int | None, Reply]] = []
         count_max = min(STAGED_TOGETHER, WRITES_WAITING_MAX - self._writes_waiting)
-        while self._gathered and len(writes) < count_max:
+        while self._gathered and len(writes) < count_max and not callable(self._gathered[0][0]):
             asked, count, reply, size = self._gathered.popleft()
             self._gathered_bytes -= size
             if isinstance(asked, Write):
                 writes.append(asked)
-            else:
+            elif not callable(asked):
                 writes += asked
             replies.append((count, reply))
 
@@ -433,6 +447,39 @@ class Engine:
             reply_to_each(Refused(Refusal.OUTCOME_UNKNOWN, detail))
         else:
             self._waiting[ticket] = reply_to_each
+
+    def _stage_transactions(self, until_s: float) -> None:
+        """Run the transactions at the head of the queue as one."""
+        replies: list[Reply] = []
+        count = 0
+
+        def run_each(transaction: Transaction) -> None:
+            nonlocal count
+            while self._gathered and callable(body := self._gathered[0][0]):
+                _, _, reply, size = self._gathered.popleft()
+                self._gathered_bytes -= size
+                replies.append(reply)
+                body(transaction)
+                count = len(transaction.outcomes)
+                if self._writes_waiting + count >= WRITES_WAITING_MAX or time.monotonic() >= until_s:
+                    return
+
+        def reply_to_each(result: Result | KvGossipError) -> None:
+            self._writes_waiting -= count
+            for reply in replies:
+                try:
+                    reply(result.of_each[0] if isinstance(result, Outcomes) else result)
+                except Exception:
+                    self._note_internal_error()
+
+        try:
+            self._waiting[self._replica.transact(run_each, read_now())] = reply_to_each
+        except Exception as error:
+            self._note_internal_error()
+            count, detail = 0, f"a transaction failed unexpectedly, and may have been stored: {error!r}"
+            reply_to_each(Refused(Refusal.OUTCOME_UNKNOWN, detail))
+        self._writes_waiting += count
+        self._uncommitted_count += count
 
     # -- effects
 

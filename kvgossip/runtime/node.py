@@ -225,6 +225,7 @@ class Node(ClientWrites):
             **self.replica.status().counters,
             **self._transport.counters(),
             "internal_errors": self._running().internal_errors,
+            "nx_writes_lost": self.nx_conflicts.lost_count,
             "read_cache_hits": self.read_cache.hit_count,
             "loop_stalls": self._watchdog.stall_count,
             **self.compactor.counters(),

@@ -124,6 +124,12 @@ class Settings:
     """For benchmarks. A file in which the node records when each write became readable on it."""
     tuning: Tuning = field(default_factory=Tuning)
     """What may be tuned inside the protocol."""
+    redis_listen: str | None = None
+    """The address for clients that speak the Redis protocol, such as ``127.0.0.1:6379``. The port has the
+    same accounts and certificate as the HTTP API. It is closed by default."""
+    redis_flush: bool = False
+    """Allows ``FLUSHDB`` and ``FLUSHALL``, which delete every string, hash and set that the account may
+    write, on all nodes."""
 
     def __post_init__(self) -> None:
         _check_name("node", self.node, NODE_NAME_CHARS_MAX)
@@ -140,6 +146,10 @@ class Settings:
             raise SettingsError(
                 f"listen and peer-listen are both {self.listen}: clients and peers need separate ports"
             )
+        if self.redis_listen is not None and _parsed("redis-listen", Endpoint.parse, self.redis_listen).port:
+            for name, place in (("listen", self.listen), ("peer-listen", self.peer_place)):
+                if self.redis_listen == place:
+                    raise SettingsError(f"redis-listen and {name} are both {place}: they need separate ports")
         for name, text in (("advertise-peer", self.advertise_peer), ("advertise-api", self.advertise_api)):
             if text is not None:
                 _check_reachable(name, text)

@@ -96,6 +96,14 @@ def warn_without_secret(settings: Settings, bound: Endpoint, log: Log) -> None:
 
 def warn_if_open(settings: Settings, bound: Endpoint | None, log: Log) -> None:
     """Say loudly that other machines may do everything, if that is so."""
+    if settings.accounts is None and settings.redis_listen is not None:
+        redis = Endpoint.parse(settings.redis_listen)
+        if not redis.is_loopback:
+            reason = (
+                f"anyone who can reach {redis} can read, write and delete all data: set --accounts, or"
+                " --redis-listen on 127.0.0.1"
+            )
+            log.write(Event("port-is-open", {"reason": reason}))
     place = bound or Endpoint.parse(settings.listen)
     if settings.accounts is None and not place.is_loopback:
         reason = (

@@ -22,7 +22,7 @@ HEARTBEAT_S = 15.0
 
 
 class Event(NamedTuple):
-    """``name`` is ``put``, ``conflict``, ``delete`` or ``expire`` for a ``view``, and otherwise one of these:
+    """``name`` is ``put``, ``conflict``, ``delete``, ``expire`` or ``renew`` for a ``view``, or one of these:
 
     ``present``: the client has all that the node has. ``mark``: a heartbeat. ``reset``: the client must drop
     what it has, for this ``reason``.
@@ -133,9 +133,11 @@ class Watcher:
 
     def _event_of(self, change: ShownKey, token: str, wall_ms: int) -> Event | None:
         """None if nothing has changed for a reader."""
-        key, entry, version, has_expired = change
+        key, entry, version, has_expired, is_renewal = change
         end = find_end(self._caller.node.replica, key) if is_element(key) else None
         view = view_of(key, entry, version, wall_ms, end)
+        if is_renewal:
+            return Event("renew", token, view)
         if isinstance(entry, EndRow):
             end = entry.end
             if 0 < end.at_ms <= wall_ms:

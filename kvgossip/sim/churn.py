@@ -118,7 +118,7 @@ class Churn:
         while (step := watch.take(now)) is not None:
             if step.anew:
                 report.watched_keys.clear()
-            for key, entry, _, _ in step.changes:
+            for key, entry, *_ in step.changes:
                 report.watched_keys.discard(key)
                 if entry is not None and not entry.is_tombstone:
                     report.watched_keys.add(key)

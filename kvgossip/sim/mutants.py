@@ -387,7 +387,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "write-received-passes-for-stored",
         "node/copies.py",
-        "        has_it = self._staging.committed_clock.covers(ask.dot)\n",
+        "        has_it = self._has(ask)\n",
         "        has_it = True\n",
         "CopiesAreReal",
     ),

@@ -473,6 +473,7 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
     (83, m.HandoverTold, (_u32, _flag, _any_blob)),
     (84, m.GatewayAsk, (_zone, _u32)),
     (85, m.GatewayAnswer, (_zone, _enum(m.GatewayOutcome, "an outcome of a gateway"))),
+    (86, m.RangeAsk, (_u64, _dot, _uint(WRITE_WAIT_MS_MAX), _u64)),
 )
 
 _VERSION = bytes([WIRE_VERSION])

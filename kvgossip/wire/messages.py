@@ -516,8 +516,18 @@ class WriteAsk:
 
 
 @dataclass(frozen=True, slots=True)
+class RangeAsk:
+    """``WriteAsk`` for all writes of one writer, from the counter ``first`` up to ``dot``."""
+
+    number: int
+    dot: Dot
+    wait_ms: int
+    first: int
+
+
+@dataclass(frozen=True, slots=True)
 class WriteTold:
-    """The answer to ``WriteAsk``."""
+    """The answer to ``WriteAsk`` and ``RangeAsk``."""
 
     number: int
     has_it: bool
@@ -694,6 +704,7 @@ Message = (
     | RootAsk
     | RootAnswer
     | WriteAsk
+    | RangeAsk
     | WriteTold
     | HandoverAsk
     | HandoverTold

@@ -5,9 +5,9 @@ import subprocess
 from pathlib import Path
 
 from kvgossip import config
-from kvgossip.api import connections
 from kvgossip.api.http import body
 from kvgossip.api.port import connection, head_parser
+from kvgossip.runtime.listening import listener
 from kvgossip.service import idempotency
 from tests.api.served import memory_node, serving
 from tests.docs.console import fits
@@ -32,8 +32,7 @@ LIMITS = {
     "average upload rate": f"at least {body.BODY_BYTES_PER_S_MIN >> 10} KiB/s",
     "open connections": f"{connection.CONNECTIONS_MAX:,}",
     "open watches": (
-        f"the process's open file limit minus {connections.FILES_KEPT:,},"
-        f" but at least {connections.WATCHES_MIN}"
+        f"the process's open file limit minus {listener.FILES_KEPT:,}, but at least {listener.WATCHES_MIN}"
     ),
     "idle time of a connection": f"{config.Tuning().connection_idle_ms // 1_000} s",
     "writes queued for the disk": f"{config.Tuning().staged_bytes_max >> 20} MiB",

@@ -4,7 +4,7 @@ import asyncio
 import socket
 from select import select
 
-from kvgossip.runtime.last_arrivals import accept_last
+from kvgossip.runtime.listening.last_arrivals import accept_last
 
 
 def test_the_kernel_connects_nobody_after_the_last_arrivals() -> None:

@@ -195,6 +195,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.ExchangeOver: st.builds(m.ExchangeOver, u64, st.booleans()),
     m.RootAsk: st.builds(m.RootAsk, u64),
     m.RootAnswer: st.builds(m.RootAnswer, u64, u128, u64, u128),
+    m.RangeAsk: st.builds(m.RangeAsk, u64, dots, st.integers(0, codec.WRITE_WAIT_MS_MAX), u64),
     m.WriteAsk: st.builds(m.WriteAsk, u64, dots, st.integers(0, codec.WRITE_WAIT_MS_MAX)),
     m.GatewayAsk: st.builds(m.GatewayAsk, st.text(max_size=8), u32),
     m.GatewayAnswer: st.builds(m.GatewayAnswer, st.text(max_size=8), st.sampled_from(m.GatewayOutcome)),

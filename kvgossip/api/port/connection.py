@@ -24,7 +24,6 @@ from typing import cast
 from kvgossip.api.http.errors import drop_tracebacks, problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.port.closing import Closing, has_unread
 from kvgossip.api.port.listener import Listener, refusal, respond
 from kvgossip.api.port.reader import Reader
 from kvgossip.api.port.states import (
@@ -39,15 +38,14 @@ from kvgossip.api.port.states import (
     State,
 )
 from kvgossip.api.port.unread import Unread, limit_unsent
+from kvgossip.runtime.listening.closing import Closing, has_unread
+from kvgossip.runtime.listening.listener import CONNECTIONS_MAX as CONNECTIONS_MAX
+from kvgossip.runtime.listening.listener import HEAD_TIMEOUT_S, LINGER_S
 
-HEAD_TIMEOUT_S = 12.0
 ANSWER_TIMEOUT_S = 60.0
 """The largest value over the slowest link that we serve (``api/http/body.py``)."""
-LINGER_S = 1.0
-"""How long what a client still sends is read and dropped, behind an answer to half a body or the last one."""
 FIRST_REQUEST_S = 0.2
 """How long the first request of a client may be on its way, when the node stops."""
-CONNECTIONS_MAX = 1_000
 WAITING_BYTES_MAX = 64 << 10
 """With more than this behind the request that is being answered, the node reads no further."""
 _G = ord("G")

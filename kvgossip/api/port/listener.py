@@ -34,7 +34,8 @@ class Asker(Protocol):
 class PlainAnswers(Protocol):
     """What answers plain requests: the short path."""
 
-    answer_cached: Callable[[Cached, bytes, str], bytes | None]
+    @property
+    def answer_cached(self) -> Callable[[Cached, bytes, str], bytes | None]: ...
 
     def begin(self, request: Request, asker: Asker) -> bool: ...
 

@@ -48,6 +48,11 @@ def add_command(commands: Commands) -> None:
     )
     add("--listen", metavar="HOST:PORT", help="the address for clients (default: 127.0.0.1:7700)")
     add(
+        "--redis-listen",
+        metavar="HOST:PORT",
+        help="the address for Redis clients, such as 127.0.0.1:6379 (default: none)",
+    )
+    add(
         "--peer-listen",
         metavar="HOST:PORT",
         help="the address for other nodes (default: port 7701, on loopback unless a seed is on another host"
@@ -206,6 +211,11 @@ def add_command(commands: Commands) -> None:
         " repeated (default: none)",
     )
     add(
+        "--redis-flush",
+        action="store_true",
+        help="allow Redis clients to delete all keys on all nodes with FLUSHDB or FLUSHALL",
+    )
+    add(
         "--allow-faults",
         action="store_true",
         help="for tests: enable /v1/faults, which can partition this node from others",
@@ -307,6 +317,11 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
         ports = ClientPorts(settings.listen)
     except OSError as error:
         raise CommandError(f"listen {settings.listen} cannot be used: {why_not_bound(error)}") from None
+    try:
+        ports.bind_redis(settings.redis_listen)
+    except OSError as error:
+        reason = why_not_bound(error)
+        raise CommandError(f"redis-listen {settings.redis_listen} cannot be used: {reason}") from None
     log = Log(node=settings.node, cluster=settings.cluster)
     logging.basicConfig(handlers=[LogHandler(log)])
 
@@ -335,7 +350,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     lower_background_priority()
     await ports.serve(node)
     freeze_what_started()
-    telling = asyncio.create_task(print_when_ready(node))
+    telling = asyncio.create_task(print_when_ready(node, ports.redis_bound))
     has_new_secret = await _first_secret_or(asked_to_stop, settings)
     if has_new_secret:
         log.write(Event("node-restarts", {"reason": "the cluster secret was added to its data directory"}))

@@ -67,7 +67,7 @@ class News(IntEnum):
     DOUBTFUL = 3
     """The client may have seen it as it is."""
     RENEWED = 4
-    """It expires at another time. That is shown to nobody."""
+    """It expires at another time. That is shown only if the target asks for it."""
 
 
 class Target(NamedTuple):
@@ -79,6 +79,7 @@ class Target(NamedTuple):
     whole: Key = Key(b"")
     """The key of the set or map whose elements these are; empty if they are none. It is shown, too, when that
     ends or is dropped."""
+    shows_renewals: bool = False
 
     @property
     def scope(self) -> int:
@@ -102,6 +103,7 @@ class ShownKey(NamedTuple):
     entry: Entry | None
     version: str
     has_expired: bool
+    is_renewal: bool = False
 
 
 class Step(NamedTuple):
@@ -386,6 +388,9 @@ class Watch:
                 is_known = news is News.RENEWED or (
                     news is News.DOUBTFUL and (entry is None or not self._is_unseen(entry, wall_ms))
                 )
+                if news is News.RENEWED and self.target.shows_renewals:
+                    changes.append(ShownKey(key, entry, version, has_expired=False, is_renewal=True))
+                    size += _size_of(entry)
                 if is_known:
                     self._expires_ms = max(self._expires_ms, *expiries(entry), 0)
                 else:

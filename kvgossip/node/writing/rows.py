@@ -1,6 +1,7 @@
 """Committed rows as the rest of a node sees them: entries, versions, and what of them travels."""
 
 from collections.abc import Sequence
+from typing import Protocol
 
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.digest import entry_digest, entry_version
@@ -9,7 +10,7 @@ from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Key
 from kvgossip.model.plain_encoding import TOUCH_FLAG
 from kvgossip.model.tallies.counted_encoding import COUNTED_FORMAT
-from kvgossip.store.base import Store
+from kvgossip.store.base import Row
 from kvgossip.wire.messages import Carried, Offer
 
 RowError = CorruptRowError | EncodingError
@@ -23,10 +24,25 @@ def _shown(seed: int, key: Key, data: bytes) -> tuple[Entry, str]:
     return entry, entry_version(seed, key, written_bytes(entry, data))
 
 
+class Readable(Protocol):
+    """The part of a ``Store`` that reads rows."""
+
+    @property
+    def digest_seed(self) -> int: ...
+
+    def get(self, key: Key) -> bytes | None: ...
+
+    def get_many(self, keys: Sequence[Key]) -> list[bytes | None]: ...
+
+    def scan(
+        self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
+    ) -> list[Row]: ...
+
+
 class Rows:
     """Reads of one store. Each raises ``CorruptRowError`` for a row that cannot be read."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Readable) -> None:
         self._store = store
 
     def get(self, key: Key) -> Entry | None:

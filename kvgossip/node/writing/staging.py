@@ -220,6 +220,12 @@ class Staging:
                 if row.data is not None and self._staged_row(key) is row:
                     yield key, row.data
 
+    def staged_keys(self) -> Iterator[Key]:
+        """The keys of all staged rows, in no order, some twice."""
+        yield from self._gathering.rows
+        if self._in_flight is not None:
+            yield from self._in_flight.rows
+
     def digest_of(self, key: Key, data: bytes) -> int:
         return entry_digest(self.seed, key, data)
 

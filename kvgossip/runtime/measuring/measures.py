@@ -17,3 +17,9 @@ class Measures:
     """Writes of clients by how they ended: ``written`` or the value of a ``Refusal``."""
     requests: Counter[tuple[str, str, int]] = field(default_factory=Counter)
     """Requests of clients by path, method and status, as ``api/router.py`` names them."""
+    redis_commands: Counter[str] = field(default_factory=Counter)
+    """Commands of Redis clients by name. All that are not supported count as ``unknown``."""
+    redis_errors: Counter[str] = field(default_factory=Counter)
+    """Error replies by their first word."""
+    redis_connections: Counter[str] = field(default_factory=Counter)
+    """How many were ``accepted``, ``closed`` after that, and ``rejected`` because there were too many."""

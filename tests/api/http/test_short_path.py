@@ -19,7 +19,6 @@ from kvgossip.api.keys import kv
 from kvgossip.api.keys.siblings import WHOLE_BYTES_MAX
 from kvgossip.api.port import connection
 from kvgossip.api.port.states import State
-from kvgossip.api.server import SHUTDOWN_TIMEOUT_S
 from kvgossip.api.short_path import READ_TOGETHER_MAX
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
@@ -27,6 +26,7 @@ from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.value import Value
 from kvgossip.node.writing.rows import RowError
+from kvgossip.runtime.listening.listener import SHUTDOWN_TIMEOUT_S
 from kvgossip.runtime.node import Node
 from kvgossip.store.base import Batch
 from kvgossip.store.memory import MemoryStore

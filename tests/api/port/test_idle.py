@@ -13,8 +13,8 @@ from kvgossip.api import connections
 from kvgossip.api.http import keep_alive
 from kvgossip.api.port import connection
 from kvgossip.api.port.connection import Connection
-from kvgossip.api.server import SHUTDOWN_TIMEOUT_S
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
+from kvgossip.runtime.listening.listener import SHUTDOWN_TIMEOUT_S
 from kvgossip.runtime.loop import _loop_factory
 from tests.api.served import TIMEOUT_S, Served, memory_node, read_to_end, serving
 

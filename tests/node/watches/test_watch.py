@@ -50,7 +50,7 @@ class Client:
         if step.anew:
             self.held.clear()
             self.anew.append(step.anew)
-        for key, entry, _, _ in step.changes:
+        for key, entry, *_ in step.changes:
             live = None if entry is None else entry.live(self.hand.now.wall_ms)
             self.held.pop(key[1:].decode(), None)
             if live:

@@ -1,0 +1,95 @@
+"""Numbers and patterns in arguments, with the syntax and the errors of Redis."""
+
+import re
+from collections.abc import Callable
+from decimal import Context, Decimal
+from functools import lru_cache
+
+from kvgossip.resp.replies import CommandError
+
+INT64_MAX = (1 << 63) - 1
+PATTERN_BYTES_MAX = 2_048
+SYNTAX = "ERR syntax error"
+NOT_AN_INTEGER = "ERR value is not an integer or out of range"
+NOT_A_FLOAT = "ERR value is not a valid float"
+
+_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_FLOAT = re.compile(
+    rb"[+-]?(?:(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:e[+-]?[0-9]{1,5})?|inf|infinity)", re.IGNORECASE
+)
+_FLOAT_BYTES_MAX = 5_120
+_EXPONENT_MAX = 4_932
+"""That of a C ``long double``, with which Redis computes."""
+_DECIMALS = Context(prec=40, traps=[])
+_TOKEN = re.compile(rb"\\(.)|\[(\^?)((?:\\.|[^\]])*+)\]?|(.)", re.DOTALL)
+_CLASS_ITEM = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
+
+
+def integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
+    if _INTEGER.fullmatch(text) and -INT64_MAX - 1 <= (number := int(text)) <= INT64_MAX:
+        return number
+    raise CommandError(error)
+
+
+def is_integer(text: bytes) -> bool:
+    return _INTEGER.fullmatch(text) is not None
+
+
+def decimal(text: bytes, error: str = NOT_A_FLOAT) -> Decimal:
+    if len(text) <= _FLOAT_BYTES_MAX and _FLOAT.fullmatch(text):
+        number = Decimal(text.decode())
+        if abs(number.adjusted()) <= _EXPONENT_MAX:
+            return number
+    raise CommandError(error)
+
+
+def decimal_sum(one: Decimal, other: Decimal) -> bytes:
+    """Add, and write the result with at most 17 decimal places and no exponent."""
+    total = _DECIMALS.add(one, other)
+    if not total.is_finite() or total.adjusted() > _EXPONENT_MAX:
+        raise CommandError("ERR increment would produce NaN or Infinity")
+    text = f"{total:.17f}".rstrip("0").rstrip(".")
+    return b"0" if text == "-0" else text.encode()
+
+
+def expiry_ms(text: bytes, command: str, *, unit_ms: int, since_ms: int, must_be_positive: bool) -> int:
+    """Return the absolute time that is ``text`` units after ``since_ms``."""
+    number = integer(text)
+    fits = -INT64_MAX - 1 <= number * unit_ms <= INT64_MAX - since_ms
+    if not fits or (must_be_positive and number <= 0):
+        raise CommandError(f"ERR invalid expire time in '{command}' command")
+    return since_ms + number * unit_ms
+
+
+def literal_prefix(pattern: bytes) -> bytes:
+    """What all names that match a pattern start with."""
+    return re.split(rb"[*?\[\\]", pattern, maxsplit=1)[0]
+
+
+@lru_cache(maxsize=256)
+def matcher(pattern: bytes) -> Callable[[bytes], object]:
+    """Compile a glob-style pattern. The part after a star is never matched twice, so nothing backtracks."""
+    if len(pattern) > PATTERN_BYTES_MAX:
+        raise CommandError(
+            f"ERR the pattern is {len(pattern)} bytes long, but the limit is {PATTERN_BYTES_MAX}"
+        )
+    parts = [b""]
+    for escaped, negation, members, plain in (found.groups() for found in _TOKEN.finditer(pattern)):
+        if plain == b"*":
+            parts.append(b"")
+        elif members is not None:
+            parts[-1] += _character_class(members, is_negated=bool(negation))
+        else:
+            parts[-1] += b"." if plain == b"?" else re.escape(escaped or plain)
+    middle = b"".join(b"(?>.*?%b)" % part for part in parts[1:-1] if part)
+    return re.compile(parts[0] + middle + (b".*" + parts[-1] if parts[1:] else b""), re.DOTALL).fullmatch
+
+
+def _character_class(members: bytes, *, is_negated: bool) -> bytes:
+    ranges = [
+        sorted(first + last if first else 2 * (escaped or plain))
+        for escaped, first, last, plain in _CLASS_ITEM.findall(members)
+    ]
+    if not ranges:
+        return b"." if is_negated else b"(?!)"
+    return b"[%b%b]" % (b"^" * is_negated, b"".join(b"\\x%02x-\\x%02x" % (low, high) for low, high in ranges))

@@ -1,0 +1,1 @@
+"""The supported commands, one module for each group. ``table.py`` joins them."""

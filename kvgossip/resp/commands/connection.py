@@ -1,0 +1,230 @@
+"""Commands about the connection itself: authentication, the protocol version, names, and waiting."""
+
+from base64 import b64encode
+from time import monotonic
+
+from kvgossip.model.tokens.session import Session, encode_session
+from kvgossip.resp.arguments import SYNTAX, integer
+from kvgossip.resp.client import Client, Commands, Mode, unknown_subcommand, wrong_arity
+from kvgossip.resp.commands.keys import ONLY_DATABASE_0
+from kvgossip.resp.commands.server import REDIS_VERSION
+from kvgossip.resp.replies import OK, CommandError, Reply, error_text, shown, status, verbatim
+from kvgossip.service.caller import WAIT_S, Caller, check_ready
+from kvgossip.service.errors import OperationError
+from kvgossip.service.keyspace.replicas import wait_for_replicas
+
+COMMANDS = Commands()
+LABEL_BYTES_MAX = 1_024
+_PONG = status("PONG")
+
+
+@COMMANDS.add("ping", -1, Mode.PLAIN)
+def ping(client: Client, *message: bytes) -> Reply:
+    """A node that is not ready fails this, so that a health check sends clients elsewhere."""
+    if len(message) > 1:
+        raise wrong_arity("ping")
+    check_ready(client.node)
+    if client.subscription_count and client.protocol == 2:
+        return [b"pong", message[0] if message else b""]
+    return message[0] if message else _PONG
+
+
+@COMMANDS.add("echo", 2, Mode.PLAIN)
+def echo(_: Client, message: bytes) -> Reply:
+    return message
+
+
+@COMMANDS.add("readwrite", 1, Mode.PLAIN)
+@COMMANDS.add("readonly", 1, Mode.PLAIN)
+def ignore(_: Client) -> Reply:
+    """Every node serves reads and writes."""
+    return OK
+
+
+@COMMANDS.add("select", 2, Mode.PLAIN)
+def select(_: Client, database: bytes) -> Reply:
+    if integer(database):
+        raise CommandError(ONLY_DATABASE_0)
+    return OK
+
+
+@COMMANDS.add("quit", -1, Mode.PLAIN)
+def quit_(client: Client, *_: bytes) -> Reply:
+    client.is_quitting = True
+    return OK
+
+
+@COMMANDS.add("reset", 1, Mode.PLAIN)
+def reset(client: Client) -> Reply:
+    client.reset()
+    return status("RESET")
+
+
+@COMMANDS.add("auth", -2, Mode.WAIT)
+async def auth(client: Client, *words: bytes) -> Reply:
+    if len(words) > 2:
+        raise CommandError(SYNTAX)
+    if len(words) == 1 and client.node.guard is None:
+        raise CommandError(
+            "ERR AUTH <password> called without any password configured for the default user. This node has"
+            " no --accounts, so it needs no password."
+        )
+    await _authenticate(client, words[0] if words[1:] else b"default", words[-1])
+    return OK
+
+
+@COMMANDS.add("hello", -1, Mode.WAIT)
+async def hello(client: Client, version: bytes | None = None, *words: bytes) -> Reply:
+    protocol = client.protocol
+    if version is not None:
+        protocol = integer(version, "ERR Protocol version is not an integer or out of range")
+    if protocol not in (2, 3):
+        raise CommandError("NOPROTO unsupported protocol version")
+    options: dict[bytes, tuple[bytes, ...]] = {}
+    while words:
+        count = {b"auth": 2, b"setname": 1}.get(words[0].lower(), len(words))
+        if count >= len(words) or words[0].lower() in options:
+            raise CommandError(f"ERR Syntax error in HELLO option '{shown(words[0])}'")
+        options[words[0].lower()], words = words[1 : 1 + count], words[1 + count :]
+    if b"auth" in options:
+        await _authenticate(client, *options[b"auth"])
+    if client.is_anonymous:
+        raise CommandError(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto>"
+            " AUTH <user> <pass> option can be used to authenticate the client and select the RESP version"
+        )
+    if b"setname" in options:
+        _set_label(client, "name", *options[b"setname"])
+    client.protocol = protocol
+    return {
+        b"server": b"kvgossip",
+        b"version": REDIS_VERSION.encode(),
+        b"proto": protocol,
+        b"id": client.id,
+        b"mode": b"standalone",
+        b"role": b"master",
+        b"modules": [],
+    }
+
+
+@COMMANDS.add("client", -2, Mode.PLAIN)
+def client_(client: Client, subcommand: bytes, *words: bytes) -> Reply:
+    match subcommand.lower(), *[word.lower() for word in words[:3]]:
+        case (b"id",):
+            return client.id
+        case (b"getname",):
+            return client.labels.get("name") or None
+        case (b"info",):
+            return verbatim(_describe(client))
+        case (b"list",):
+            may_observe = client.keyspace.caller.permit.rights.may_observe
+            return verbatim("".join(map(_describe, client.port.clients if may_observe else [client])))
+        case b"setname", _:
+            _set_label(client, "name", words[0])
+        case b"setinfo", (b"lib-name" | b"lib-ver") as label, _:
+            _set_label(client, label.decode(), words[1])
+        case b"reply", (b"on" | b"off") as state:
+            client.is_silent, client.skipped_replies = state == b"off", 0
+        case b"reply", b"skip":
+            client.skipped_replies = 2
+        case b"no-evict" | b"no-touch", b"on" | b"off":
+            pass  # nothing is evicted
+        case _:
+            raise unknown_subcommand("client", subcommand)
+    return OK
+
+
+@COMMANDS.add("wait", 3, Mode.WAIT)
+async def wait(client: Client, replicas: bytes, timeout: bytes) -> Reply:
+    return await wait_for_replicas(
+        client.keyspace, integer(replicas), _parse_timeout_s(timeout), on_disk=False
+    )
+
+
+@COMMANDS.add("waitaof", 4, Mode.WAIT)
+async def waitaof(client: Client, local: bytes, replicas: bytes, timeout: bytes) -> Reply:
+    """Every write is on the disk of this node before it is acknowledged, if the node has one."""
+    has_disk, wanted, timeout_s = (
+        client.node.settings.data_dir is not None,
+        integer(replicas),
+        _parse_timeout_s(timeout),
+    )
+    if integer(local) and not has_disk:
+        raise CommandError(
+            "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled: this node has no"
+            " --data-dir"
+        )
+    return [int(has_disk), await wait_for_replicas(client.keyspace, wanted, timeout_s, on_disk=True)]
+
+
+@COMMANDS.add("kvgossip", -2, Mode.WAIT)
+async def kvgossip(client: Client, subcommand: bytes, *token: bytes) -> Reply:
+    """``KVGOSSIP SESSION [token]``: wait for a session, and return a token for all that this node has."""
+    if subcommand.lower() != b"session" or len(token) > 1:
+        raise unknown_subcommand("kvgossip", subcommand)
+    node, resumed = (
+        client.node,
+        client.port.service.sessions.read(token[0].decode("latin-1")) if token else None,
+    )
+    await Caller(node, session=resumed).enter(WAIT_S)
+    session = node.replica.go_on(Session(node.replica.clock), ())
+    return encode_session(node.secret, session, node.replica.frontier).encode()
+
+
+async def _authenticate(client: Client, name: bytes, secret: bytes) -> None:
+    """Clients send the name ``default`` if they were given only a password, which may be any token."""
+    access, address, caller = client.port.service.access, client.address[0], client.keyspace.caller
+    credentials = f"Bearer {secret.decode('latin-1')}"
+    if name != b"default" or access.recognize(credentials, address) is None:
+        credentials = f"Basic {b64encode(name + b':' + secret).decode()}"
+
+    def revoke(_: object, error: OperationError) -> None:
+        client.output.end(error_text(error))
+
+    permit = await access.authenticate(credentials, address, revoke)
+    permit.use_keys()
+    if client.notifier is not None:
+        access.release(permit)
+        raise CommandError("ERR unsubscribe before you authenticate again")
+    access.release(caller.permit)
+    caller.permit, client.is_anonymous = permit, False
+
+
+def _set_label(client: Client, label: str, text: bytes) -> None:
+    if len(text) > LABEL_BYTES_MAX or not all(0x21 <= byte <= 0x7E for byte in text):
+        what = "Client names" if label == "name" else label
+        raise CommandError(
+            f"ERR {what} cannot contain spaces, newlines or special characters, or exceed"
+            f" {LABEL_BYTES_MAX} bytes."
+        )
+    client.labels[label] = text
+
+
+def _describe(client: Client) -> str:
+    now_s = monotonic()
+    fields = {
+        "id": client.id,
+        "addr": "{}:{}".format(*client.address),
+        "laddr": "{}:{}".format(*client.local_address),
+        "name": client.labels.get("name", b"").decode(),
+        "age": int(now_s - client.connected_s),
+        "idle": int(now_s - client.active_s),
+        "flags": "P" if client.subscription_count else "N" if client.queue is None else "x",
+        "db": 0,
+        "sub": len(client.channels),
+        "psub": len(client.patterns),
+        "multi": -1 if client.queue is None else len(client.queue.commands),
+        "watch": len(client.watched),
+        "cmd": client.last_command,
+        "user": client.keyspace.caller.permit.account_name or "default",
+        "resp": client.protocol,
+        **{label: client.labels.get(label, b"").decode() for label in ("lib-name", "lib-ver")},
+    }
+    return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"
+
+
+def _parse_timeout_s(text: bytes) -> float | None:
+    timeout_ms = integer(text, "ERR timeout is not an integer or out of range")
+    if timeout_ms < 0:
+        raise CommandError("ERR timeout is negative")
+    return timeout_ms / 1_000 or None

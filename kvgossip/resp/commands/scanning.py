@@ -1,0 +1,80 @@
+"""The arguments that SCAN, HSCAN and SSCAN share, and the random samples of hashes and sets."""
+
+from collections.abc import Sequence
+from random import choice, sample
+from typing import NamedTuple
+
+from kvgossip.model.ids import ID_MAX, Kind
+from kvgossip.node.reading.view import View
+from kvgossip.resp.arguments import INT64_MAX, SYNTAX, integer, matcher
+from kvgossip.resp.replies import CommandError, Reply
+from kvgossip.service.keyspace import collections, listing
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+
+COUNT_MIN = 128
+"""COUNT is a hint. A smaller page would cost nearly as much."""
+COUNT_MAX = 10_000
+
+
+class ScanOptions(NamedTuple):
+    cursor: int
+    pattern: bytes
+    page_size: int
+    own: bytes | None
+    """The operand of the option that only this command has; empty if that has none."""
+
+
+def parse_scan(cursor: bytes, words: Sequence[bytes], own_option: bytes = b"") -> ScanOptions:
+    if not cursor.isdigit() or len(cursor) > 20 or int(cursor) > ID_MAX:
+        raise CommandError("ERR invalid cursor")
+    pattern, count, own, left = b"*", COUNT_MIN, None, iter(words)
+    for word in map(bytes.lower, left):
+        operand = b"" if word == b"novalues" else next(left, None)
+        if operand is None or not word or word not in (b"match", b"count", own_option):
+            raise CommandError(SYNTAX)
+        if word == b"match":
+            pattern = operand
+        elif word == own_option:
+            own = operand.lower()
+        elif (count := integer(operand)) < 1:
+            raise CommandError(SYNTAX)
+    return ScanOptions(int(cursor), pattern, min(max(count, COUNT_MIN), COUNT_MAX), own)
+
+
+def scan_collection(keyspace: Keyspace, kind: Kind, name: bytes, options: ScanOptions) -> Steps[Reply]:
+    matches, items = matcher(options.pattern), list[bytes]()
+    has_values = kind is Kind.MAP and options.own is None
+
+    def visit(view: View) -> None:
+        element = collections.name_of_element(view.key)
+        if view.value is not None and matches(element):
+            keyspace.collect(len(element) + len(view.value.body))
+            items.extend((element, view.value.body) if has_values else (element,))
+
+    whole = yield from collections.open_collection(keyspace, kind, name)
+    cursor = yield from listing.list_elements(
+        keyspace, whole, visit, cursor=options.cursor, count=options.page_size
+    )
+    return [b"%d" % cursor, items]
+
+
+def parse_sample_size(text: bytes, *, has_values: bool = False) -> int:
+    count = integer(text)
+    if abs(count) > (INT64_MAX // 2 if has_values else INT64_MAX):
+        raise CommandError("ERR value is out of range")
+    return count
+
+
+def draw(keyspace: Keyspace, items: dict[bytes, bytes], count: int) -> Steps[list[bytes]]:
+    """Return ``count`` different elements, or with a negative count, that many which may repeat."""
+    elements = list(items)
+    if count >= 0 or not elements:
+        return sample(elements, min(abs(count), len(elements)))
+    keyspace.collect(0, -count)
+    drawn = []
+    for _ in range(-count):
+        drawn.append(element := choice(elements))
+        keyspace.collect(len(element) + len(items[element]), 0)
+        keyspace.cost += len(drawn) % 4 == 0
+        yield
+    return drawn

@@ -1,0 +1,248 @@
+"""One connection of a Redis client: it feeds the pipeline, sends the replies, and applies backpressure.
+
+It is not read while ``WAITING_BYTES_MAX`` of commands wait. Many clients send a whole pipeline before they
+read its first reply, so while replies wait, ``UNREAD_PIPELINE_BYTES_MAX`` are accepted instead.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from math import inf
+from time import monotonic
+from typing import Protocol, cast
+
+from kvgossip.errors import KvGossipError
+from kvgossip.node.contract.results import Refused, Result
+from kvgossip.node.writing.transaction import Transaction
+from kvgossip.resp import cached_gets
+from kvgossip.resp.cached_gets import GET_HEADS, HEAD_BYTES, REQUEST_BYTES_MAX
+from kvgossip.resp.client import Client, Port
+from kvgossip.resp.parser import Parser
+from kvgossip.resp.pipeline import Next, Pipeline
+from kvgossip.resp.replies import encode_error
+from kvgossip.runtime.listening.closing import Closing
+from kvgossip.runtime.listening.listener import LINGER_S
+from kvgossip.service.errors import OperationError, Reason
+
+WAITING_BYTES_MAX = 1 << 20
+UNREAD_PIPELINE_BYTES_MAX = 32 << 20
+SMALL_BYTES = 32 << 10
+"""A connection that holds less is not counted against the memory of the port."""
+
+
+class Owner(Protocol):
+    """The connections of a port."""
+
+    port: Port
+
+    def admit(self, connection: "Connection") -> bool: ...
+
+    def note_held(self, connection: "Connection", size: int) -> None: ...
+
+    def note_closed(self, connection: "Connection") -> None: ...
+
+
+class Connection(asyncio.Protocol):
+    def __init__(self, owner: Owner) -> None:
+        self.progress = 0
+        """Grows whenever the client completes a command or reads enough of its replies."""
+        self.received_bytes = 0
+        """Not counting what was answered from the cache."""
+        self.is_busy = False
+        """True while a commit, a turn or a waiting command is awaited."""
+        self.blocked_since_s = inf
+        self._owner = owner
+        self._parser = Parser()
+        self._is_plain = False
+        """True if a GET that arrives now may be answered from the cache."""
+        self._is_reading = True
+        self._is_counted = False
+        self._has_eof = False
+        self._last_words: str | None = None
+        """Set once the connection is to be closed."""
+        self._closing: Closing | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._after_commit: Next | None = None
+        self._is_writable = asyncio.Event()
+        self._is_writable.set()
+
+    # -- the transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        addresses = [(transport.get_extra_info(name) or ("", 0))[:2] for name in ("peername", "sockname")]
+        self.client = Client(self._owner.port, self, *addresses)
+        self._pipeline = Pipeline(self.client, self._parser)
+        if not self._owner.admit(self):
+            self.end("ERR max number of clients reached")
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_plain and data[:HEAD_BYTES] in GET_HEADS and len(data) <= REQUEST_BYTES_MAX:
+            replies = cached_gets.answer(self.client, data)
+            if replies is not None:
+                self.progress += 1
+                self._transport.write(replies)
+                return
+        if self._last_words is None:
+            self.received_bytes += len(data)
+            self._parser.feed(data)
+            self._advance()
+
+    def eof_received(self) -> bool:
+        """A client may close its side and still wait for the replies, as ``nc`` does."""
+        self._has_eof = True
+        if self._closing is not None or not self._transport.can_write_eof():
+            return False
+        self.client.is_gone = self._task is not None and self.client.last_command.startswith("wait")
+        self._advance()
+        return True
+
+    def pause_writing(self) -> None:
+        self.blocked_since_s, self._is_plain = monotonic(), False
+        self._is_writable.clear()
+
+    def resume_writing(self) -> None:
+        self.blocked_since_s = inf
+        self.progress += 1
+        self._is_writable.set()
+        asyncio.get_running_loop().call_soon(self._advance)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        if self._closing is not None:
+            self._closing.stop()
+        self._release()
+        self._owner.note_closed(self)
+
+    # -- the port and the commands
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no command is arriving, running or being answered."""
+        return not self.is_busy and self._parser.is_empty and self.blocked_since_s == inf
+
+    @property
+    def is_closing(self) -> bool:
+        return self._closing is not None
+
+    @property
+    def unsent_bytes(self) -> int:
+        return self._transport.get_write_buffer_size()
+
+    async def push(self, data: bytes) -> None:
+        await self._is_writable.wait()
+        if not self.client.is_gone:
+            self._transport.write(data)
+            self._regulate()
+
+    def end(self, error: str = "") -> None:
+        if self._last_words is None:
+            self._last_words, self._is_plain = error, False
+            self.client.is_quitting = True
+            if self._task is not None:
+                self._task.cancel()
+            if self._task is not None or not self.is_busy:
+                self._close()
+
+    def abort(self) -> None:
+        self._release()
+        self._transport.abort()
+
+    # -- running
+
+    def _advance(self) -> None:
+        if self.is_busy or self.blocked_since_s < inf or self._last_words is not None:
+            self._is_plain = False
+            self._regulate()
+        else:
+            self._follow(self._pipeline.run())
+
+    def _follow(self, step: Next) -> None:
+        """Send the replies of a run, and start what the pipeline needs next."""
+        self._send()
+        if self._last_words is not None or step is Next.CLOSE or (step is Next.INPUT and self._has_eof):
+            self._close()
+            return
+        client = self.client
+        self.is_busy = step is not Next.INPUT
+        self._is_plain = (
+            not (self.is_busy or client.is_anonymous or client.is_silent or client.skipped_replies)
+            and not (client.queue is not None or client.channels or client.patterns)
+            and self._parser.is_empty
+            and self.blocked_since_s == inf
+        )
+        if step is Next.TRANSACTION:
+            self._after_commit = None
+            client.node.begin_transaction(self._transact, self._handle_commit)
+        elif step is Next.WAIT:
+            self._task = asyncio.create_task(self._resume_after(self._pipeline.wait))
+        elif step is Next.TURN:
+            self._task = asyncio.create_task(self._resume_after(client.node.streams.turns.take))
+        self._regulate()
+
+    def _transact(self, transaction: Transaction) -> None:
+        self._after_commit = self._pipeline.run(transaction)
+
+    def _handle_commit(self, result: Result | KvGossipError) -> None:
+        step = self._after_commit
+        if isinstance(result, Refused):
+            error = OperationError(Reason(result.reason.value), result.detail)
+            self._pipeline.fail(error, has_run=step is not None)
+        else:
+            self._pipeline.confirm()
+        self.is_busy = False
+        if step is None:  # this call may come from within ``begin_transaction``
+            self._follow(Next.TURN)
+        elif self._parser.is_empty and step is Next.INPUT:
+            self._follow(step)
+        else:
+            self._follow(Next.TURN if step is Next.INPUT else step)
+
+    async def _resume_after(self, wait: Callable[[], Awaitable[None]]) -> None:
+        await wait()
+        self._task, self.is_busy = None, False
+        self._send()
+        self._advance()
+
+    def _send(self) -> None:
+        replies = self._pipeline.replies
+        if replies:
+            self.progress += 1
+            if self._closing is None and not self._transport.is_closing():
+                self._transport.write(b"".join(replies))
+            replies.clear()
+
+    def _regulate(self) -> None:
+        """Pause or resume reading, and report how much memory the connection holds."""
+        if self.client.is_gone:
+            return
+        held, is_blocked = self._parser.held_bytes, self.blocked_since_s < inf
+        limit = UNREAD_PIPELINE_BYTES_MAX if is_blocked else WAITING_BYTES_MAX if self.is_busy else inf
+        if (held < limit) != self._is_reading and not self._has_eof:
+            self._is_reading = held < limit
+            (self._transport.resume_reading if self._is_reading else self._transport.pause_reading)()
+        held += self.client.held_bytes + (self.unsent_bytes if is_blocked else 0)
+        if held > SMALL_BYTES or self._is_counted:
+            self._is_counted = held > SMALL_BYTES
+            self._owner.note_held(self, held if self._is_counted else 0)
+
+    def _close(self) -> None:
+        if self._closing is not None or self._transport.is_closing():
+            return
+        if self._last_words:
+            self._transport.write(encode_error(self._last_words))
+        self._release()
+        self._owner.note_held(self, self.unsent_bytes)
+        if not self._is_reading:
+            self._transport.resume_reading()
+        self._closing = Closing(self._transport, linger_s=0.0 if self._has_eof else LINGER_S)
+
+    def _release(self) -> None:
+        """Execute nothing more, and free what the client holds."""
+        client = self.client
+        client.is_gone = client.is_quitting = True
+        self._last_words, self._is_plain = self._last_words or "", False
+        if self._task is not None:
+            self._task.cancel()
+        self._pipeline.drop_command()
+        self._parser.clear()
+        client.reset()
+        client.port.clients.pop(client, None)

@@ -1,0 +1,211 @@
+"""Splits what a client sends into commands: arrays of bulk strings, or inline commands for people and probes.
+
+A command that is well formed but over a limit is rejected at once, and the rest of it is skipped without
+being kept, so the connection stays usable. After a malformed frame nothing more can be read.
+
+Source: https://redis.io/docs/latest/develop/reference/protocol-spec/
+"""
+
+import re
+from collections import deque
+
+from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.resp.replies import CommandError
+
+INLINE_BYTES_MAX = 64 << 10
+ARGUMENTS_MAX = 200_000
+COMMAND_BYTES_MAX = 16 << 20
+ANONYMOUS_ARGUMENTS_MAX = 10
+ANONYMOUS_BYTES_MAX = 16 << 10
+"""The limits before a client has authenticated."""
+DECLARED_COUNT_MAX = (1 << 31) - 1
+DECLARED_BYTES_MAX = 512 << 20
+"""Redis takes no more either, so anything larger is a malformed frame."""
+ARGUMENT_OVERHEAD_BYTES = 48
+NOAUTH = "NOAUTH Authentication required."
+
+_HEADER_BYTES_MAX = 24
+_STAR, _DOLLAR = b"*$"
+_HTTP = re.compile(rb"(?i)(?:post|host:)(?:\s|$)|[a-z]+ \S+ HTTP/[0-9]\.[0-9]$")
+_WORD = re.compile(rb"""([^\s"']*+)(?:"((?:\\.|[^"\\])*+)"|'((?:\\'|[^'])*+)')?(?:\s++|$)""", re.DOTALL)
+_ESCAPE = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
+_ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+
+
+class ProtocolError(CommandError):
+    """The connection must be closed after this reply."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(f"ERR Protocol error: {cause}")
+
+
+class Parser:
+    def __init__(self, *, is_anonymous: bool = False) -> None:
+        self.is_anonymous = is_anonymous
+        self.clear()
+
+    def clear(self) -> None:
+        self._chunks: deque[bytes] = deque()
+        self._chunk_bytes = 0
+        self._data = b""
+        self._at = 0
+        self._needed = 1
+        """How many bytes from ``_at`` on it takes to get any further."""
+        self._arguments: list[bytes] | None = []
+        """Of the command that is being read; None if it was rejected."""
+        self._left = 0
+        self._size = 0
+        self._skipped = 0
+        """The bytes of a rejected argument that are still to come."""
+
+    @property
+    def held_bytes(self) -> int:
+        return self._chunk_bytes + len(self._data) - self._at + self._size
+
+    @property
+    def is_empty(self) -> bool:
+        """True between commands, if nothing of the next one has arrived."""
+        return self._at == len(self._data) and not (self._chunks or self._left or self._skipped)
+
+    def feed(self, data: bytes) -> None:
+        if self._at == len(self._data) and not (self._chunks or self._skipped):
+            self._data, self._at = data, 0
+        else:
+            self._chunks.append(data)
+            self._chunk_bytes += len(data)
+
+    def next(self) -> list[bytes] | None:
+        """Return the next command, or None if it is not complete. Raises ``CommandError``."""
+        while True:
+            if (self._skipped or len(self._data) - self._at < self._needed) and not self._refill():
+                return None
+            self._needed = 1
+            if not self._left:
+                if self._data[self._at] != _STAR:
+                    if words := self._read_inline():
+                        return words
+                    continue
+                self._read_count()
+            if self._left and self._read_arguments() and self._arguments is not None:
+                arguments, self._arguments, self._size = self._arguments, None, 0
+                return arguments
+
+    def _refill(self) -> bool:
+        """Drop what is to be skipped, and join chunks only once that helps, so that each is copied once."""
+        while self._skipped:
+            dropped = min(self._skipped, len(self._data) - self._at)
+            self._at, self._skipped = self._at + dropped, self._skipped - dropped
+            if not (self._skipped and self._chunks):
+                break
+            self._data, self._at = self._chunks.popleft(), 0
+            self._chunk_bytes -= len(self._data)
+        size = len(self._data) - self._at
+        if self._skipped or size + self._chunk_bytes < self._needed:
+            if not size:
+                self._data, self._at = b"", 0
+            return False
+        parts = [self._data[self._at :]]
+        while size < self._needed:
+            parts.append(self._chunks.popleft())
+            size, self._chunk_bytes = size + len(parts[-1]), self._chunk_bytes - len(parts[-1])
+        self._data, self._at = b"".join(parts), 0
+        return True
+
+    def _read_count(self) -> None:
+        data, at = self._data, self._at
+        end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
+        if end < 0:
+            self._await_header("invalid multibulk length")
+            return
+        digits, self._at = data[at + 1 : end], end + 2
+        if not digits.isdigit() or (count := int(digits)) > DECLARED_COUNT_MAX:
+            if digits[:1] == b"-" and digits[1:].isdigit():
+                return  # an empty command
+            raise ProtocolError("invalid multibulk length")
+        self._left, self._arguments = count, []
+        if count > (ANONYMOUS_ARGUMENTS_MAX if self.is_anonymous else ARGUMENTS_MAX):
+            raise self._reject(
+                f"the command has {count} arguments, but the limit is {ARGUMENTS_MAX}; split it"
+            )
+
+    def _read_arguments(self) -> bool:
+        """True if the last argument of the command was read."""
+        data, at, arguments, left, size = self._data, self._at, self._arguments, self._left, self._size
+        size_max = ANONYMOUS_BYTES_MAX if self.is_anonymous else COMMAND_BYTES_MAX
+        while left:
+            end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
+            if end < 0 or data[at] != _DOLLAR or not (digits := data[at + 1 : end]).isdigit():
+                break
+            length = int(digits)
+            stop = end + 2 + length
+            if length > VALUE_BYTES_MAX or size + length > size_max or arguments is None:
+                self._at, self._left = end + 2, left - 1
+                self._skip(length)
+                return False
+            if data[stop : stop + 2] != b"\r\n":
+                if stop + 2 <= len(data):
+                    raise ProtocolError("a bulk string is longer than its declared length")
+                self._at, self._left, self._size, self._needed = at, left, size, stop + 2 - at
+                return False
+            arguments.append(data[end + 2 : stop])
+            at, left, size = stop + 2, left - 1, size + length + ARGUMENT_OVERHEAD_BYTES
+        self._at, self._left, self._size = at, left, size
+        if left and at < len(data):
+            if data[at] != _DOLLAR:
+                raise ProtocolError(f"expected '$', got {chr(data[at])!a}")
+            if end >= 0:
+                raise ProtocolError("invalid bulk length")
+            self._await_header("invalid bulk length")
+        return not left
+
+    def _skip(self, length: int) -> None:
+        if length > DECLARED_BYTES_MAX:
+            raise ProtocolError("invalid bulk length")
+        self._skipped = length + 2
+        if self._arguments is None:
+            return
+        if length > VALUE_BYTES_MAX:
+            raise self._reject(
+                f"string exceeds maximum allowed size: an argument is {length} bytes long, but the limit is"
+                f" {VALUE_BYTES_MAX}; compress the value or split it"
+            )
+        raise self._reject(f"the command is larger than the limit of {COMMAND_BYTES_MAX >> 20} MiB; split it")
+
+    def _reject(self, cause: str) -> CommandError:
+        self._arguments, self._size = None, 0
+        return CommandError(NOAUTH if self.is_anonymous else f"ERR {cause}")
+
+    def _await_header(self, cause: str) -> None:
+        self._needed = len(self._data) - self._at + 1
+        if self._needed > _HEADER_BYTES_MAX:
+            raise ProtocolError(cause)
+
+    def _read_inline(self) -> list[bytes]:
+        data, at = self._data, self._at
+        end = data.find(b"\n", at, at + INLINE_BYTES_MAX)
+        if end < 0:
+            self._needed = len(data) - at + 1
+            if self._needed > INLINE_BYTES_MAX:
+                raise ProtocolError(f"too big inline request: the limit is {INLINE_BYTES_MAX} bytes")
+            return []
+        line, self._at = data[at:end].strip(), end + 1
+        if _HTTP.match(line):  # otherwise any web page could send commands in the body of a request
+            raise ProtocolError("this port speaks the Redis protocol; send HTTP requests to the API port")
+        return _split_quoted(line) if b'"' in line or b"'" in line else line.split()
+
+
+def _split_quoted(line: bytes) -> list[bytes]:
+    words, at = [], 0
+    while at < len(line):
+        found = _WORD.match(line, at)
+        if found is None:
+            raise ProtocolError("unbalanced quotes in request")
+        plain, double, single = found.groups(b"")
+        words.append(plain + _ESCAPE.sub(_unescape, double) + single.replace(b"\\'", b"'"))
+        at = found.end()
+    return words
+
+
+def _unescape(found: re.Match[bytes]) -> bytes:
+    code = found[1]
+    return bytes([int(code[1:], 16)]) if len(code) == 3 else _ESCAPED.get(code, code)

@@ -1,0 +1,1 @@
+"""What all client ports share: accepting connections, and ending them in order."""

@@ -1,0 +1,125 @@
+"""Reads and writes of hashes and sets. ``whole`` is the key that ``open_collection`` returns."""
+
+from collections.abc import Sequence
+
+from kvgossip.model.ids import Key, Kind, element_name, elements_of, make_element, make_whole
+from kvgossip.model.rights import Act
+from kvgossip.model.value import Value
+from kvgossip.node.reading.range_delete import RangeDelete
+from kvgossip.node.reading.scan import COUNTED_ROWS, Scan
+from kvgossip.node.writing.changes import Write
+from kvgossip.service import changes
+from kvgossip.service.keyspace.binary_names import escape_name, unescape_name
+from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps, WrongTypeError
+
+WRITTEN_TOGETHER = 64
+
+
+def open_collection(keyspace: Keyspace, kind: Kind, name: bytes, act: Act = Act.READ) -> Steps[Key]:
+    """Return the key of a hash or set, which may be empty. Raises ``WrongTypeError``."""
+    if keyspace.read(keyspace.key_of(name, act)).value is not None:
+        raise WrongTypeError
+    whole = make_whole(kind, name)
+    if (yield from keyspace.has_elements(Kind.MAP if kind is Kind.SET else Kind.SET, name)):
+        hides_it = kind is Kind.MAP and (yield from keyspace.has_elements(kind, name))
+        if not hides_it:
+            raise WrongTypeError
+    return whole
+
+
+def element_key(whole: Key, element: bytes) -> Key:
+    return make_element(whole, escape_name(element))
+
+
+def name_of_element(key: Key) -> bytes:
+    return unescape_name(element_name(key))
+
+
+def get(keyspace: Keyspace, whole: Key, element: bytes) -> Value | None:
+    return keyspace.read(element_key(whole, element)).value
+
+
+def get_many(keyspace: Keyspace, whole: Key, elements: Sequence[bytes]) -> Steps[list[bytes | None]]:
+    bodies: list[bytes | None] = []
+    for element in elements:
+        value = get(keyspace, whole, element)
+        keyspace.collect(0 if value is None else len(value.body))
+        bodies.append(None if value is None else value.body)
+        yield
+    return bodies
+
+
+def get_all(keyspace: Keyspace, whole: Key, *, has_values: bool = True) -> Steps[dict[bytes, bytes]]:
+    """Return all elements with their values, which are empty without ``has_values``."""
+    scan, found = Scan(elements_of(whole)[0]), dict[bytes, bytes]()
+    while not scan.is_done:
+        for view in keyspace.step(scan):
+            body = view.value.body if has_values and view.value is not None else b""
+            keyspace.collect(len(view.key) - len(whole) + len(body))
+            found[name_of_element(view.key)] = body
+        yield
+    return found
+
+
+def count(keyspace: Keyspace, whole: Key) -> Steps[int]:
+    scan, total = Scan(elements_of(whole)[0]), 0
+    while not scan.is_done:
+        found, dots = scan.count_step(keyspace.rows, keyspace.wall_ms)
+        total += found
+        keyspace.cost += 2 + min(len(dots), COUNTED_ROWS) // 2
+        yield
+    return total
+
+
+def put(keyspace: Keyspace, whole: Key, items: dict[bytes, bytes]) -> Steps[int]:
+    """Write elements, and return how many of them are new. One that is there is written again."""
+    writes = [changes.put(element_key(whole, element), body) for element, body in items.items()]
+    created = 0
+    for start in range(0, len(writes), WRITTEN_TOGETHER):
+        results = keyspace.write(writes[start : start + WRITTEN_TOGETHER])
+        created += sum(written is not None and written.created for written in results)
+        yield
+    return created
+
+
+def create(keyspace: Keyspace, whole: Key, element: bytes, body: bytes) -> bool:
+    """Write a field unless this node has it."""
+    key = element_key(whole, element)
+    if keyspace.read(key).value is not None:
+        return False
+    (written,) = keyspace.write([changes.put(key, body)])
+    assert written is not None
+    keyspace.note_created(key, written)
+    return True
+
+
+def remove(keyspace: Keyspace, whole: Key, elements: Sequence[bytes]) -> Steps[int]:
+    """Remove elements, and return how many of them were there."""
+    removed = 0
+    for key in [element_key(whole, element) for element in elements]:
+        removed += keyspace.write([Write(key, None)])[0] is not None
+        yield
+    return removed
+
+
+def delete_collections(keyspace: Keyspace, name: bytes) -> Steps[bool]:
+    """Delete the hash and the set with this name. False if there is neither."""
+    has_deleted = False
+    for kind in TYPES[1:]:
+        if (yield from keyspace.has_elements(kind, name)):
+            has_deleted = True
+            yield from delete_range(keyspace, Scan(elements_of(make_whole(kind, name))[0]))
+    return has_deleted
+
+
+def delete_range(keyspace: Keyspace, scan: Scan) -> Steps[int]:
+    """Delete what ``scan`` covers and this node holds now. Returns how many rows that were."""
+    deletion = RangeDelete(scan, keyspace.clock)
+    while not deletion.is_done:
+        planned = deletion.plan(keyspace.rows, keyspace.wall_ms)
+        keyspace.cost += 2 + len(deletion.seen)
+        if planned:
+            are_written = [written is not None for written in keyspace.write(planned, skips_changed=True)]
+            deletion.record(planned, are_written, keyspace.rows, keyspace.wall_ms)
+        yield
+    return deletion.deleted

@@ -1,0 +1,85 @@
+"""The changes of all names that a client may read, at any node, as the events of keyspace notifications.
+
+They come from a watch, which reports states. So changes in quick succession appear as the last of them, and
+every write of a string is ``set``, whatever command made it.
+"""
+
+from kvgossip.model.ids import Kind, is_element, is_whole, whole_of
+from kvgossip.model.tallies.end_row import EndRow
+from kvgossip.service.caller import Caller, check_ready
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.keyspace.keyspace import TYPES, Keyspace
+from kvgossip.service.watching import HEARTBEAT_S, Event, Watcher, keys_target
+
+LOOKED_COST_MAX = 1_000
+"""A hash or set with more tombstones than this is not reported as deleted when it loses its last element."""
+_OF_ELEMENTS = {Kind.MAP: ("hset", "hdel"), Kind.SET: ("sadd", "srem")}
+
+
+class KeyEvents:
+    """It must be closed. Raises ``OperationError`` if the node is not ready."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._keyspace = Keyspace(caller)
+        target = keys_target(caller, sorted(TYPES), b"")._replace(shows_renewals=True)
+        self._watcher = Watcher(caller, target, only_new=True)
+        self.close = self._watcher.close
+
+    async def start(self) -> None:
+        """Return once all further changes will be reported."""
+        while self._watcher.only_new:
+            await self.next()
+
+    async def next(self) -> list[tuple[bytes, str]]:
+        """Wait for changes, and return their names and events. Raises ``OperationError`` if some are lost."""
+        events, keyspace = await self._watcher.next_events(HEARTBEAT_S), self._keyspace
+        if self._watcher.ended is not None:
+            keyspace.caller.permit.check()
+            check_ready(keyspace.caller.node)
+            raise OperationError(Reason.NOT_READY, "the node has ended the subscription; subscribe again")
+        keyspace.begin()
+        found: dict[tuple[bytes, str], None] = {}
+        emptied: dict[bytes, None] = {}
+        for event in events or ():
+            if event.name == "reset":
+                raise OperationError(Reason.BEHIND, f"notifications were lost, because {event.reason}")
+            if event.view is not None:
+                key = whole_of(event.view.key) if is_element(event.view.key) else event.view.key
+                names = _names_of(event)
+                found |= dict.fromkeys((key[1:], name) for name in names)
+                if names in (["hdel"], ["srem"]):
+                    emptied[key] = None
+        for whole in emptied:
+            if self._is_empty(Kind(whole[0]), whole[1:]):
+                found.pop((whole[1:], "persist"), None)  # the TTL is removed with the last element
+                found[whole[1:], "del"] = None
+        return list(found)
+
+    def _is_empty(self, kind: Kind, name: bytes) -> bool:
+        steps, cost_max = self._keyspace.has_elements(kind, name), self._keyspace.cost + LOOKED_COST_MAX
+        try:
+            while self._keyspace.cost < cost_max:
+                next(steps)
+        except StopIteration as stop:
+            return not stop.value
+        return False
+
+
+def _names_of(event: Event) -> list[str]:
+    view = event.view
+    assert view is not None
+    expires_ms = (
+        view.entry.end.at_ms if isinstance(view.entry, EndRow) else view.value and view.value.expires_ms
+    )
+    if is_element(view.key):
+        return [_OF_ELEMENTS[Kind(view.key[0])][view.value is None]]
+    match event.name:
+        case "put":
+            return ["set", "expire"] if expires_ms else ["set"]
+        case "renew" if view.value is not None or is_whole(view.key):
+            return ["expire" if expires_ms else "persist"]
+        case "delete":
+            return ["del"]
+        case "expire":
+            return ["expired"]
+    return []

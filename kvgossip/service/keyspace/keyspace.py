@@ -1,0 +1,192 @@
+"""One client's view of the keys, in which a name has one type: string, hash or set.
+
+A string is a ``kv`` key, and a hash is a map. The same name can exist as several types, because HTTP keeps
+them apart and because nodes write independently. Then the first of ``TYPES`` hides the others on all nodes.
+
+Operations that can take long are generators (``Steps``), which yield wherever they may be interrupted. Their
+driver looks at ``cost``, and calls ``begin`` again before it resumes one in a later turn of the loop.
+"""
+
+from collections.abc import Generator, Iterable, Sequence
+from typing import TypeVar
+
+from kvgossip.errors import KvGossipError
+from kvgossip.model.clock import NodeClock
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import Key, Kind, ReplicaId, elements_of, make_key
+from kvgossip.model.rights import Act
+from kvgossip.model.value import Value
+from kvgossip.node.contract.results import Refusal, Refused, Written
+from kvgossip.node.reading.scan import STEP_BYTES, Scan
+from kvgossip.node.reading.view import RowSource, View, find_end, peek_element, read_view
+from kvgossip.node.writing.changes import Change
+from kvgossip.node.writing.transaction import Transaction
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.operations import error_of
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+
+TYPES = (Kind.KV, Kind.MAP, Kind.SET)
+WRITE_COST = 5
+"""Reading a row costs 1, which is about 5 microseconds."""
+BYTES_PER_COST = 4 << 10
+RESULT_BYTES_MAX = 64 << 20
+"""How much one operation may collect, counting ``ITEM_BYTES`` for each item beside its value."""
+ITEM_BYTES = 64
+_FIRST_ROWS = 2
+_PEEKED_ROWS = 256
+
+
+class WrongTypeError(KvGossipError):
+    """The name holds another type than the operation needs."""
+
+
+class Keyspace:
+    def __init__(self, caller: Caller) -> None:
+        self.caller = caller
+        self.rows: RowSource = caller.node.replica
+        self.wall_ms = 0
+        self.cost = 0
+        """The work that was done since ``begin``."""
+        self.result_bytes = 0
+        """What the current operation has collected. Whoever drives it resets this."""
+        self.written: dict[ReplicaId, tuple[int, int]] = {}
+        """For each writer ID, the counters of the first and the last durable write of this client."""
+        self.staged: list[Written] = []
+        """The writes since ``begin``."""
+        self._turn = 0
+        self._transaction: Transaction | None = None
+        self._created: list[tuple[Key, Dot, int]] = []
+
+    def begin(self, transaction: Transaction | None = None) -> None:
+        """Work in a transaction, or without one read the committed rows."""
+        self._transaction, self.cost, self.staged = transaction, 0, []
+        self._turn += 1
+        self._created.clear()
+        if transaction is None:
+            self.rows, self.wall_ms = self.caller.node.replica, self.caller.wall_ms()
+        else:
+            self.rows, self.wall_ms = transaction.rows, transaction.wall_ms
+
+    def confirm(self) -> None:
+        """The last transaction is durable."""
+        for one in self.staged:
+            writer, counter = one.dot
+            self.written[writer] = self.written.get(writer, (counter,))[0], counter
+        for created in self._created:
+            self.caller.node.nx_conflicts.track(*created)
+        self._transaction = None
+
+    @property
+    def clock(self) -> NodeClock:
+        """The version vector of ``rows``."""
+        return self.caller.node.replica.clock if self._transaction is None else self._transaction.clock()
+
+    # -- names
+
+    def key_of(self, name: bytes, act: Act = Act.READ) -> Key:
+        """Return the key of the string ``name``, if the name is valid and the client has the permission."""
+        key = make_key(Kind.KV, name)
+        if self.caller.permit.is_limited:
+            self.caller.permit.demand_key(act, key)
+        return key
+
+    def demand_write(self, names: Iterable[bytes]) -> None:
+        """Check all names of an operation before it writes the first."""
+        for name in names:
+            self.key_of(name, Act.WRITE)
+
+    def look_up(self, name: bytes) -> Steps[tuple[Kind | None, Value | None]]:
+        """Return the type of a name, and its value if it is a string."""
+        key, turn = self.key_of(name), self._turn
+        value = self.read(key).value
+        for kind in TYPES[1:] if value is None and self.may_be_collection(name) else ():
+            has_elements = yield from self.has_elements(kind, name)
+            if turn != self._turn:  # another client may have set the string meanwhile
+                value = self.read(key).value
+            if has_elements and value is None:
+                return kind, None
+        return None if value is None else Kind.KV, value
+
+    def may_be_collection(self, name: bytes) -> bool:
+        return self.caller.node.replica.may_have_collections and b"\0" not in name
+
+    def has_elements(self, kind: Kind, name: bytes) -> Steps[bool]:
+        """This takes longer the more tombstones precede the first element."""
+        if not self.may_be_collection(name):
+            return False
+        (start, end), rows_max = elements_of(Key(bytes([kind]) + name)), _FIRST_ROWS
+        self.cost += 2
+        while rows := self.rows.scan_bytes(start, end, rows_max=rows_max, bytes_max=STEP_BYTES):
+            expiry = find_end(self.rows, rows[0][0])
+            if any(peek_element(key, data, expiry, self.wall_ms)[0] for key, data in rows):
+                return True
+            self.cost += len(rows)
+            start, rows_max = Key(rows[-1][0] + b"\0"), min(8 * rows_max, _PEEKED_ROWS)
+            yield
+        return False
+
+    # -- rows
+
+    def read(self, key: Key) -> View:
+        """Read a key or an element. The caller has checked the permission."""
+        view = read_view(self.rows, key, self._wall_ms)
+        self.cost += 1 if view.value is None else 1 + len(view.value.body) // BYTES_PER_COST
+        return view
+
+    def step(self, scan: Scan) -> list[View]:
+        rows_before, bytes_before = scan.rows_read, scan.bytes_read
+        views = scan.step(self.rows, self.wall_ms).views
+        self.cost += 2 + scan.rows_read - rows_before + (scan.bytes_read - bytes_before) // BYTES_PER_COST
+        return views
+
+    def collect(self, size: int, count: int = 1) -> None:
+        """Count items that are kept for the result. Raises ``OperationError`` if that grows too large."""
+        self.result_bytes += size + count * ITEM_BYTES
+        if self.result_bytes > RESULT_BYTES_MAX:
+            detail = (
+                f"the result is larger than the limit of {RESULT_BYTES_MAX >> 20} MiB; ask for less at a"
+                " time, for example with SCAN, HSCAN or SSCAN"
+            )
+            raise OperationError(Reason.VALUE_TOO_LARGE, detail)
+
+    def write(self, changes: Sequence[Change], *, skips_changed: bool = False) -> list[Written | None]:
+        """Stage changes. None stands for one that had nothing to do. Raises the first error among them.
+
+        With ``skips_changed``, a condition that does not hold is no error.
+        """
+        assert self._transaction is not None, "only a transaction can write"
+        caller, results = self.caller, list[Written | None]()
+        error: KvGossipError | None = None
+        for change in changes if caller.permit.is_limited else ():
+            caller.permit.demand_key(Act.WRITE, change.key)
+        self.cost += WRITE_COST * len(changes)
+        for change, outcome in zip(changes, self._transaction.write(changes), strict=True):
+            if isinstance(outcome, Written):
+                self.staged.append(outcome)
+                results.append(outcome)
+                continue
+            results.append(None)
+            if isinstance(outcome, Refused):
+                if not (skips_changed and outcome.reason is Refusal.PRECONDITION_FAILED):
+                    error = error or error_of(caller, change.key, outcome)
+            elif isinstance(outcome, Exception):
+                error = error or outcome
+        if error is not None:
+            raise error
+        return results
+
+    def check_room(self) -> None:
+        """Raise ``OperationError`` if values are refused, before an operation deletes what they replace."""
+        refused = self.caller.node.replica.refusal_of_values()
+        if refused is not None:
+            raise error_of(self.caller, Key(b""), refused)
+
+    def note_created(self, key: Key, written: Written, expires_ms: int = 0) -> None:
+        """A write was made only because the key or field was absent here."""
+        self._created.append((key, written.dot, expires_ms))
+
+    def _wall_ms(self) -> int:
+        return self.wall_ms

@@ -1,0 +1,160 @@
+"""Lists names or elements in pages, with cursors that are numbers.
+
+Listings go in the order of the keys, so a prefix costs only what it matches. A cursor is the hash of the next
+row, by which the Merkle tree finds that row again. So it needs no state, and works on every node. If the row
+is not there, the listing starts over: it may repeat names, but it skips none.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from random import choice, getrandbits
+
+from kvgossip.model.ids import ID_MAX, Key, Kind, elements_of, is_element, whole_of
+from kvgossip.node.reading.scan import Scan
+from kvgossip.node.reading.view import View
+from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps
+from kvgossip.service.ranges import scan_keys, scan_names
+
+DROPPED_BITS = 11
+"""A cursor has 53 bits, because JavaScript clients keep it in a double."""
+ROWS_PER_NAME = 10
+"""A page ends early once it has read this many rows for each name that was asked for."""
+PAGE_ROWS_MIN = 10_000
+PAGE_BYTES = 4 << 20
+SAMPLED_ROWS = 32
+
+Visit = Callable[[Kind, bytes], None]
+
+
+def list_names(
+    keyspace: Keyspace, visit: Visit, *, prefix: bytes = b"", cursor: int = 0, count: int | None = None
+) -> Steps[int]:
+    """Visit the next ``count`` names that start with ``prefix``, or all. Returns the next cursor, or 0."""
+    prefix = _valid_part(prefix)
+    start, left = _find_position(keyspace, cursor, b""), count
+    if start and is_element(start):  # the elements from there on may have been removed
+        start = whole_of(start)
+    for kind in sorted(TYPES):
+        if kind is not Kind.KV and not keyspace.may_be_collection(prefix):
+            break
+        scan = (scan_keys if kind is Kind.KV else scan_names)(keyspace.caller, kind, prefix)
+        scan.seek(max(scan.position, start))
+        while not scan.is_done:
+            for view in keyspace.step(scan):
+                if left == 0:
+                    return _cursor_at(keyspace, view.key)
+                name = (view.key if kind is Kind.KV else whole_of(view.key))[1:]
+                if kind is Kind.KV or not (yield from _is_hidden(keyspace, kind, name)):
+                    visit(kind, name)
+                left = None if left is None else left - 1
+            if (
+                kind is Kind.KV
+                and count is not None
+                and (next_cursor := _end_long_page(keyspace, scan, count))
+            ):
+                return next_cursor
+            yield
+    return 0
+
+
+def count_names(keyspace: Keyspace) -> Steps[int]:
+    counts: Counter[Kind] = Counter()
+    yield from list_names(keyspace, lambda kind, _: counts.update((kind,)))
+    return counts.total()
+
+
+def estimate_names(keyspace: Keyspace, rows_max: int) -> Steps[int]:
+    """Count the names if that takes at most ``rows_max`` rows. Otherwise return the last periodic count.
+
+    That is some minutes old and includes ``mv`` keys, so only a client that may read everything is told it.
+    """
+    counts: Counter[Kind] = Counter()
+    cost_max = keyspace.cost + rows_max
+    for _ in list_names(keyspace, lambda kind, _: counts.update((kind,))):
+        if keyspace.cost > cost_max:
+            sees_all = keyspace.caller.permit.rights.may_read(b"")
+            census = keyspace.caller.node.replica.status().census
+            return max(counts.total(), census.key_count if census is not None and sees_all else 0)
+    yield
+    return counts.total()
+
+
+def list_elements(
+    keyspace: Keyspace, whole: Key, visit: Callable[[View], None], *, cursor: int, count: int
+) -> Steps[int]:
+    """The same for the elements of a hash or a set."""
+    scan, left = Scan(elements_of(whole)[0]), count
+    scan.seek(max(scan.position, _find_position(keyspace, cursor, scan.prefix)))
+    while not scan.is_done:
+        for view in keyspace.step(scan):
+            if left == 0:
+                return _cursor_at(keyspace, view.key)
+            visit(view)
+            left -= 1
+        if next_cursor := _end_long_page(keyspace, scan, count):
+            return next_cursor
+        yield
+    return 0
+
+
+def pick_name(keyspace: Keyspace) -> Steps[bytes | None]:
+    """Return a random name, or None if there is none. Large hashes and sets are more likely than others."""
+    replica, rights = keyspace.caller.node.replica, keyspace.caller.permit.rights
+    keys = replica.find_keys(getrandbits(64), ID_MAX, rows_max=SAMPLED_ROWS)
+    if len(keys) < SAMPLED_ROWS:
+        keys += replica.find_keys(0, ID_MAX, rows_max=SAMPLED_ROWS - len(keys))
+    names = [
+        name
+        for key in keys
+        if key[0] in TYPES
+        and rights.may_read(name := (whole_of(key) if is_element(key) else key)[1:])
+        and keyspace.read(key).value is not None
+    ]
+    cursor = 0
+    while not names:  # most rows are tombstones, or the client may not read them
+        cursor = yield from list_names(
+            keyspace, lambda _, name: names.append(name), cursor=cursor, count=SAMPLED_ROWS
+        )
+        if not cursor:
+            break
+        yield
+    return choice(names) if names else None
+
+
+def _is_hidden(keyspace: Keyspace, kind: Kind, name: bytes) -> Steps[bool]:
+    if keyspace.read(keyspace.key_of(name)).value is not None:
+        return True
+    return kind is Kind.SET and (yield from keyspace.has_elements(Kind.MAP, name))
+
+
+def _end_long_page(keyspace: Keyspace, scan: Scan, count: int) -> int:
+    """Return a cursor if the page has read enough and there is more, and otherwise 0."""
+    if scan.rows_read < max(ROWS_PER_NAME * count, PAGE_ROWS_MIN) and scan.bytes_read < PAGE_BYTES:
+        return 0
+    rows: Sequence[tuple[Key, bytes]] = ()
+    while not (rows or scan.is_done):
+        rows = scan.raw_step(keyspace.rows, 1)
+    return _cursor_at(keyspace, rows[0][0]) if rows else 0
+
+
+def _cursor_at(keyspace: Keyspace, key: Key) -> int:
+    return keyspace.caller.node.replica.hash_of(key) >> DROPPED_BITS or 1
+
+
+def _find_position(keyspace: Keyspace, cursor: int, prefix: bytes) -> Key:
+    first = cursor << DROPPED_BITS
+    if not 0 < first <= ID_MAX:
+        return Key(b"")
+    keys = keyspace.caller.node.replica.find_keys(
+        first, first + (1 << DROPPED_BITS) - 1, rows_max=SAMPLED_ROWS
+    )
+    return min((key for key in keys if key[0] in TYPES and key.startswith(prefix)), default=Key(b""))
+
+
+def _valid_part(prefix: bytes) -> bytes:
+    """The start of a prefix that is UTF-8, as every name is."""
+    try:
+        prefix.decode()
+    except UnicodeDecodeError as error:
+        return prefix[: error.start]
+    return prefix

@@ -1,0 +1,61 @@
+"""Reads and writes of strings and counters."""
+
+from collections.abc import Sequence
+
+from kvgossip.model.ids import Key
+from kvgossip.model.rights import Act
+from kvgossip.model.tallies.counted import NUMBER_MAX
+from kvgossip.model.value import Value
+from kvgossip.node.writing.changes import Add, Write
+from kvgossip.runtime.measuring.nx_conflicts import NX_CONTENT_TYPE
+from kvgossip.service import changes
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.keyspace.collections import WRITTEN_TOGETHER, delete_collections
+from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps, WrongTypeError
+
+
+def get(keyspace: Keyspace, name: bytes) -> Steps[Value | None]:
+    """Raises ``WrongTypeError`` if the name holds a hash or a set."""
+    kind, value = yield from keyspace.look_up(name)
+    if value is None and kind is not None:
+        raise WrongTypeError
+    return value
+
+
+def prepare(
+    keyspace: Keyspace, name: bytes, body: bytes, expires_ms: int = 0, content_type: str = ""
+) -> Write:
+    """Check a write, for ``put``."""
+    return changes.put(keyspace.key_of(name, Act.WRITE), body, content_type, expires_ms)
+
+
+def put(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[None]:
+    """Store strings in place of whatever their names hold."""
+    for start in range(0, len(writes), WRITTEN_TOGETHER):
+        group = writes[start : start + WRITTEN_TOGETHER]
+        for write, written in zip(group, keyspace.write(group), strict=True):
+            assert written is not None
+            assert write.value is not None
+            keyspace.cost += len(write.value.body) // BYTES_PER_COST
+            if write.value.content_type == NX_CONTENT_TYPE:
+                keyspace.note_created(write.key, written, write.value.expires_ms)
+            if written.created and keyspace.may_be_collection(write.key):
+                yield from delete_collections(keyspace, write.key[1:])
+        yield
+
+
+def replace(keyspace: Keyspace, name: bytes, old: Value | None, body: bytes) -> None:
+    """Change the bytes of a string that ``get`` has just returned, and keep its TTL and content type."""
+    content_type = "" if old is None or old.content_type == NX_CONTENT_TYPE else old.content_type
+    keyspace.cost += len(body) // BYTES_PER_COST
+    keyspace.write([prepare(keyspace, name, body, 0 if old is None else old.expires_ms, content_type)])
+
+
+def increment(keyspace: Keyspace, key: Key, amount: int) -> int:
+    """Add to the counter in a string or a field, and return its value on this node."""
+    if abs(amount) > NUMBER_MAX:
+        raise OperationError(Reason.OUT_OF_RANGE, f"the absolute value can be at most {NUMBER_MAX}")
+    (written,) = keyspace.write([Add(key, amount)])
+    assert written is not None
+    assert written.number is not None
+    return written.number
