@@ -177,3 +177,18 @@ def test_only_a_client_that_waits_for_copies_ends_a_pause_of_the_log(goal: Goal 
     writer.advance(10)
     is_pushed = any(isinstance(message, RumorPush) for message in writer.take_messages())
     assert is_pushed == (goal is not None)
+
+
+def test_a_member_that_lacks_an_earlier_write_of_a_range_does_not_count() -> None:
+    one, other = hands = cluster(2)
+    first, last = one.write(kv("a"), b"1").dot, one.write(kv("b"), b"2").dot
+    run(hands, 100)
+    writer_runs = other.replica.clock.ranges
+    whole, writer_runs[last.writer] = writer_runs[last.writer], ((last.counter, last.counter),)
+    tickets = [ask(one, last, goal, wait_ms=20) for goal in (Goal(2), Goal(2, first=first.counter))]
+    run(hands, 50)
+    assert [answer(one, ticket).count for ticket in tickets] == [2, 1]
+    writer_runs[last.writer] = whole
+    ticket = ask(one, last, Goal(2, first=first.counter))
+    run(hands, 50)
+    assert answer(one, ticket).count == 2

@@ -32,6 +32,7 @@ from kvgossip.node.traffic import KINDS
 from kvgossip.node.vital_signs import CLOCK_WRONG
 from kvgossip.runtime.addresses.seed_report import SeedState
 from kvgossip.runtime.measuring.histogram import Histogram
+from kvgossip.runtime.measuring.measures import Measures
 from kvgossip.runtime.measuring.vitals import DISK_FULL, LOOP_STALLED, resident_bytes
 from kvgossip.runtime.node import Node
 from kvgossip.security.guard import Guard
@@ -81,6 +82,7 @@ _COUNTERS = {
     "corrupt_rows": "Reads that found a corrupt row.",
     "reads_failed": "Reads that failed with a disk error, although the row may be intact.",
     "internal_errors": "Unexpected internal errors, which indicate a bug.",
+    "nx_writes_lost": "NX writes of Redis clients that lost against an NX write at another node.",
     "read_cache_hits": "Reads that were answered from the cache. They also count as requests.",
     "loop_stalls": "Times the event loop was blocked for more than a second.",
     "compactions": "Successful compactions, whether automatic or started by `kvgossip compact`.",
@@ -115,6 +117,7 @@ class NodeCollector(Collector):
         measures = self._node.measures
         yield _writes(measures.writes)
         yield _requests(measures.requests)
+        yield from _redis(measures)
         yield _accounts_refused(self._node.guard)
         yield _histogram(
             "replication_lag_seconds",
@@ -328,6 +331,23 @@ def _writes(ended: Counter[str]) -> Metric:
     """Has every result from the start, so that the first refusal already counts as an increase."""
     results = ("written", *(refusal.value for refusal in Refusal))
     return _counters("writes", "Client writes by result.", "result", [(one, ended[one]) for one in results])
+
+
+def _redis(measures: Measures) -> Iterable[Metric]:
+    connections = measures.redis_connections
+    yield _gauge(
+        "redis_connections",
+        "Open connections to the Redis port.",
+        connections["accepted"] - connections["closed"],
+    )
+    yield CounterMetricFamily(
+        PREFIX + "redis_connections_rejected",
+        "Connections to the Redis port that were rejected because there were too many.",
+        value=connections["rejected"],
+    )
+    commands, errors = sorted(measures.redis_commands.items()), sorted(measures.redis_errors.items())
+    yield _counters("redis_commands", "Commands of Redis clients by name.", "command", commands)
+    yield _counters("redis_errors", "Error replies to Redis clients by code.", "code", errors)
 
 
 def _requests(ended: Counter[tuple[str, str, int]]) -> Metric:

@@ -1,0 +1,136 @@
+"""A node with a Redis port in a thread of its own, and a client that shows replies as they are sent."""
+
+import asyncio
+import socket
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from io import StringIO
+
+import uvloop
+
+from kvgossip.resp.server import start_redis
+from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.links.websocket import bind
+from kvgossip.runtime.measuring.log import Log
+from kvgossip.runtime.node import Node
+from kvgossip.runtime.settings import Settings
+from tests.api.served import TIMEOUT_S, Served, serving
+from tests.faults.calls import until
+
+
+class Error(str):
+    pass
+
+
+class Members(list):
+    pass
+
+
+def encode(*words):
+    parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
+
+
+class Client:
+    """A call takes a line of words, and further arguments."""
+
+    def __init__(self, sock):
+        self.sock, self.file = sock, sock.makefile("rb")
+
+    def __call__(self, line, *more):
+        self.sock.sendall(encode(*line.split(), *more))
+        return self.read()
+
+    def pipeline(self, *commands):
+        words = [command.split() if isinstance(command, str) else command for command in commands]
+        self.sock.sendall(b"".join(encode(*one) for one in words))
+        return [self.read() for _ in commands]
+
+    def read(self):
+        line = self.file.readline()
+        if not line:
+            raise EOFError
+        mark, rest = line[:1], line[1:-2]
+        if mark in b"+-":
+            return (Error if mark == b"-" else str)(rest.decode())
+        if mark == b"_" or (mark in b"$*" and rest == b"-1"):
+            return None
+        if mark == b":":
+            return int(rest)
+        if mark in b"$=":
+            return self.file.read(int(rest) + 2)[:-2]
+        if mark == b"%":
+            return {self.read(): self.read() for _ in range(int(rest))}
+        assert mark in b"*~>", line
+        return (Members if mark == b"~" else list)(self.read() for _ in range(int(rest)))
+
+    def is_closed(self):
+        try:
+            return self.file.read(1) == b""
+        except ConnectionResetError:
+            return True
+
+    def close(self):
+        self.file.close()
+        self.sock.close()
+
+
+@dataclass
+class Port:
+    http: Served
+    port: int
+    listener: object
+    log: StringIO
+    clients: ExitStack
+
+    @property
+    def node(self):
+        return self.http.node
+
+    def connect(self, context=None):
+        sock = socket.create_connection(("127.0.0.1", self.port), timeout=TIMEOUT_S)
+        client = Client(sock if context is None else context.wrap_socket(sock, server_hostname="localhost"))
+        self.clients.callback(client.close)
+        return client
+
+    def run(self, work):
+        return asyncio.run_coroutine_threadsafe(work, self.http.loop).result(TIMEOUT_S)
+
+
+@contextmanager
+def redis_port(name="n1", *, make_loop=uvloop.new_event_loop, **settings):
+    log = StringIO()
+    node = Node(
+        Settings(node=name, listen="127.0.0.1:0", peer_listen="127.0.0.1:0", **settings),
+        log=Log(node=name, cluster="kvgossip", stream=log),
+    )
+    with serving(node, make_loop) as served:
+        listening = bind(Endpoint("127.0.0.1", 0))
+        port = Port(served, listening.getsockname()[1], None, log, ExitStack())
+        port.listener = port.run(start_redis(node, listening))
+        try:
+            with port.clients:
+                yield port
+        finally:
+            if listening.fileno() >= 0:
+                port.run(port.listener.close())
+        assert node.counters()["internal_errors"] == 0, log.getvalue()
+
+
+@contextmanager
+def cluster(count, data_dirs=(), **settings):
+    with ExitStack() as stack:
+        ports = []
+        for index in range(count):
+            seeds = (str(ports[0].node.peer_bound),) if ports else ()
+            data_dir = data_dirs[index] if index < len(data_dirs) else None
+            port = redis_port(f"n{index}", seeds=seeds, allow_faults=True, data_dir=data_dir, **settings)
+            ports.append(stack.enter_context(port))
+        for port in ports:
+            until(
+                lambda port=port: (
+                    port.node.is_ready and len(port.http.get("/v1/members").json()["members"]) == count
+                ),
+                "met",
+            )
+        yield ports

@@ -1,0 +1,123 @@
+"""Random commands get the same replies from kvgossip and from redis-server."""
+
+import os
+import shutil
+import socket
+import subprocess
+from random import Random
+
+import pytest
+
+from tests.faults.calls import until
+from tests.resp.port import Client, Error, Members, redis_port
+from tests.suites import long
+
+FAR_S = 4_000_000_000
+OPERANDS = {
+    "K": (b"a", b"b", b"c", b"ab", "ü".encode()),
+    "V": (b"", b"x", b"7", b"-3", b"0", b"007", b" 1", b"+1", b"1.5", b"\r\n\xff\0"),
+    "F": (b"f", b"g", b"", b"\xff\0", "\ufffdbase64:_wA=".encode()),
+    "N": (0, 1, -1, 2, 5, -7, 100, "x", "1.0"),
+    "D": ("0.5", "-2.25", "3", "1e2", "x", "inf"),
+    "T": (FAR_S, FAR_S + 1, FAR_S + 9, 1, 0, -1, "x"),
+    "S": (10**7, 0, -5, 2**63 - 1),
+    "C": ("nx", "xx", "gt", "lt", "no"),
+    "O": ("nx", "xx", "get", "keepttl", "persist", "no"),
+    "P": ("*", "a*", "?", "[a-b]", "[^a]*", "*b", "\\a", "[", "f", "[b-a]?"),
+}
+TEMPLATES = """
+    get K; set K V; set K V; set K V O; set K V O O; set K V exat T; set K V exat T O; setnx K V; getset K V; getdel K
+    getex K; getex K O; getex K exat T; mget K K; mset K V K V; mset K V K; msetnx K V K V; strlen K; append K V
+    getrange K N N; substr K N N; setrange K N V; incr K; decr K; incrby K N; decrby K N; incrbyfloat K D
+    del K; del K K; unlink K; exists K K; touch K; type K; expireat K T; expireat K T C; expireat K T C C; persist K
+    expiretime K; pexpiretime K; keys P; dbsize; rename K K; renamenx K K; copy K K; copy K K replace
+    scan 0 match P count 100; scan 0 type hash count 100; ping; echo V; get; nothing K
+    hset K F V; hset K F V F V; hset K F V F; hmset K F V; hsetnx K F V; hget K F; hmget K F F; hgetall K; hdel K F F
+    hexists K F; hlen K; hkeys K; hvals K; hstrlen K F; hincrby K F N; hscan K 0 match P; hrandfield K 9
+    hincrbyfloat K F 0.5; sadd K F; sadd K F F; srem K F F; smembers K; sismember K F; smismember K F F; scard K
+    sscan K 0; srandmember K 9; sinter K K; sunion K K; sdiff K K K; sintercard 2 K K limit N
+    multi; multi; exec; exec; exec; discard
+"""
+TEMPLATES = [one.split() for one in TEMPLATES.replace("\n", ";").split(";") if one.strip()]
+TIMED = [one.split() for one in ("setex K S V", "set K V ex S", "expire K S", "getex K ex S", "psetex K S V")]
+UNORDERED = {"keys", "hkeys", "hvals", "hrandfield", "smembers", "srandmember", "sinter", "sunion", "sdiff"}
+
+
+@pytest.fixture(scope="module")
+def reference(tmp_path_factory):
+    if shutil.which("redis-server") is None:
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("needs redis-server")
+    path = tmp_path_factory.mktemp("r") / "s"
+    command = ["redis-server", "--port", "0", "--unixsocket", "s", "--save", ""]
+    with subprocess.Popen(command, cwd=path.parent, stdout=subprocess.DEVNULL) as process:
+        try:
+            sock = socket.socket(socket.AF_UNIX)
+            until(lambda: sock.connect_ex(str(path)) == 0, "redis-server listens")
+            client = Client(sock)
+            yield client
+            client.close()
+        finally:
+            process.terminate()
+
+
+def draw(rng):
+    """A relative TTL is read back as whether there is one, and then replaced by one that can be compared."""
+    is_timed = rng.random() < 0.04
+    words = [rng.choice(OPERANDS.get(word, (word,))) for word in rng.choice(TIMED if is_timed else TEMPLATES)]
+    return [words, ["ttl", words[1]], ["expireat", words[1], FAR_S, "xx"]] if is_timed else [words]
+
+
+def comparable(name, reply):
+    if isinstance(reply, Error) or reply in ("QUEUED", None):
+        return type(reply), reply
+    if name == "ttl":
+        return min(reply, 0)
+    if name in ("scan", "sscan", "hscan"):
+        return reply[0], comparable("hgetall" if name == "hscan" else "keys", reply[1])
+    if name == "hgetall" and isinstance(reply, list):
+        return sorted(zip(reply[::2], reply[1::2], strict=True))
+    return type(reply), sorted(reply) if name in UNORDERED or isinstance(reply, Members) else reply
+
+
+def compare(reference, seed, count):
+    rng, queued = Random(seed), []
+    with redis_port() as port:
+        ours = port.connect()
+        reference.pipeline("reset", "flushall")
+        for client in (ours, reference):
+            client("hello", 2 + seed % 2)
+        for _ in range(count):
+            commands = [command for _ in range(rng.choice((1, 1, 4, 12))) for command in draw(rng)]
+            replies = zip(commands, ours.pipeline(*commands), reference.pipeline(*commands), strict=True)
+            for command, got, expected in replies:
+                cases = [(command[0], got, expected)]
+                if expected == "QUEUED":
+                    queued.append(command[0])
+                elif command[0] == "multi" and expected == "OK":
+                    queued = []
+                elif command[0] == "exec" and isinstance(expected, list):
+                    assert isinstance(got, list), (seed, queued, got)
+                    cases = list(zip(queued, got, expected, strict=True))
+                for name, one, other in cases:
+                    assert comparable(name, one) == comparable(name, other), (seed, name, command, commands)
+
+
+@pytest.mark.parametrize("seed", [0, 1, *map(long, range(2, 30))])
+def test_the_replies_equal_those_of_redis(reference, seed):
+    compare(reference, seed, 400)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "mutant"),
+    [
+        ("kvgossip.node.writing.transaction.StagedStore.note", lambda *_: None),
+        ("kvgossip.runtime.read_cache.ReadCache.invalidate", lambda *_: None),
+        ("kvgossip.service.keyspace.strings.delete_collections", lambda *_: ()),
+    ],
+)
+def test_that_comparison_catches_a_wrong_server(reference, monkeypatch, name, mutant):
+    monkeypatch.setattr(name, mutant)
+    with pytest.raises(AssertionError, match="assert"):  # noqa: PT012
+        for seed in range(20):
+            compare(reference, seed, 1_000)

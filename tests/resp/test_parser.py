@@ -1,0 +1,129 @@
+"""The parser under seeded fuzzing, and the patterns and names that commands take."""
+
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.resp.arguments import matcher
+from kvgossip.resp.parser import COMMAND_BYTES_MAX, INLINE_BYTES_MAX, Parser, ProtocolError
+from kvgossip.resp.replies import CommandError
+from kvgossip.service.keyspace.binary_names import MARKER, escape_name, unescape_name
+from tests.resp.port import encode
+
+PIECES = (
+    b"*",
+    b"$",
+    b"\r\n",
+    b"\n",
+    b"-",
+    b"0",
+    b"1",
+    b"3",
+    b"9" * 12,
+    b" ",
+    b'"',
+    b"'",
+    b"\\",
+    b"get",
+    b"\0",
+)
+
+
+def parse(chunks, parser=None):
+    """All commands and errors. Sometimes the parser gets several chunks before it is asked."""
+    parser, found = parser or Parser(), []
+    with suppress(ProtocolError):
+        for index, chunk in enumerate([*chunks, b""]):
+            parser.feed(chunk)
+            while index % 3 != 1 or index == len(chunks):
+                try:
+                    if (command := parser.next()) is None:
+                        break
+                    found.append(command)
+                except CommandError as error:
+                    found.append(str(error))
+                    if isinstance(error, ProtocolError):
+                        raise
+    return found
+
+
+def cut(rng, data):
+    cuts = sorted(rng.randrange(len(data) + 1) for _ in range(rng.choice((1, 5, 50))))
+    return [data[start:end] for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
+
+
+def draw_commands(rng):
+    def word():
+        return b"".join(rng.choices(PIECES, k=rng.randrange(6)))
+
+    return [[word() for _ in range(rng.randint(1, 4))] for _ in range(rng.randint(1, 5))]
+
+
+def test_commands_come_out_as_they_were_sent_however_they_are_cut():
+    for rng in map(Random, range(1_000)):
+        commands, parser = draw_commands(rng), Parser()
+        assert parse(cut(rng, b"".join(encode(*one) for one in commands)), parser) == commands
+        assert parser.is_empty
+        assert parser.held_bytes == 0
+
+
+def test_damaged_input_gives_the_same_commands_and_errors_however_it_is_cut():
+    outcomes = set()
+    for rng in map(Random, range(4_000)):
+        data = bytearray(b"".join(encode(*one) for one in draw_commands(rng)))
+        for _ in range(rng.randint(1, 3)):
+            at = rng.randrange(len(data) + 1)
+            data[at : at + rng.randrange(3)] = rng.choice((*PIECES, rng.randbytes(2)))
+        whole = parse([bytes(data)])
+        assert parse(cut(rng, bytes(data))) == whole, data
+        outcomes.update(one[:32] for one in whole if isinstance(one, str))
+    assert len(outcomes) >= 5
+
+
+@pytest.mark.parametrize(
+    "large", [[b"x" * (VALUE_BYTES_MAX + 1), b"y"], [b"x" * VALUE_BYTES_MAX] * 17, [b""] * 200_000]
+)
+def test_a_command_over_a_limit_is_rejected_and_skipped(large):
+    data, parser = encode("set", *large) + encode("ping"), Parser()
+    found = []
+    for start in range(0, len(data), 50_000):
+        found += parse([data[start : start + 50_000]], parser)
+        assert parser.held_bytes < (1 << 16 if found else COMMAND_BYTES_MAX + 2 * VALUE_BYTES_MAX)
+    assert "limit" in found[0]
+    assert found[1:] == [[b"ping"]]
+
+
+@pytest.mark.parametrize(
+    ("data", "expected"),
+    [
+        (b"  set  a\t b \r\n\r\nping\n", [[b"set", b"a", b"b"], [b"ping"]]),
+        (b'set "a b" "\\x41\\n\\"" \'it\\\'s\' ""\n', [[b"set", b"a b", b'A\n"', b"it's", b""]]),
+        (b"*0\r\n*-1\r\nping\n", [[b"ping"]]),
+        (b'set "a"b\n', "unbalanced quotes"),
+        (b"x" * INLINE_BYTES_MAX, "too big inline request"),
+        (b"*3000000000\r\n", "invalid multibulk length"),
+        (b"*1\r\n$2000000000\r\n", "invalid bulk length"),
+        (b"*1\r\n$1\r\nab\r\n", "longer than its declared length"),
+        (b"*1\r\n:1\r\n", "expected '$', got ':'"),
+        (b"PUT /v1/kv/a HTTP/1.1\r\n\r\nflushall\r\n", "send HTTP requests to the API port"),
+        (b"Host: a\r\n", "send HTTP requests to the API port"),
+    ],
+    ids=lambda value: repr(value)[:30],
+)
+def test_inline_commands_and_malformed_frames(data, expected):
+    found = parse([data])
+    assert found == expected if isinstance(expected, list) else len(found) == 1 and expected in found[0]
+
+
+def test_a_pattern_with_many_stars_does_not_backtrack():
+    assert not matcher(b"a*" * 500 + b"b")(b"a" * 1_024)
+
+
+def test_every_name_has_one_stored_form_and_that_is_text():
+    names = [b"", b"a", "ü".encode(), b"\xff", MARKER, MARKER + b"!", MARKER + b"YQ==", MARKER + b"_w"]
+    names += [escape_name(name) for name in names]
+    for name in {*names, *map(escape_name, names)}:
+        assert unescape_name(escape_name(name)) == name
+        assert escape_name(name).decode() or not name

@@ -1,0 +1,215 @@
+"""The Redis port: accounts, TLS, limits, time-outs and the stop."""
+
+import asyncio
+import re
+import socket
+import ssl
+
+import pytest
+import uvloop
+
+from kvgossip.config import VALUE_BYTES_MAX, Tuning
+from kvgossip.resp import connection, server
+from kvgossip.resp.commands.table import COMMANDS
+from kvgossip.runtime.settings import Settings, SettingsError
+from tests.docs.markdown import read, section
+from tests.faults.calls import until
+from tests.resp.port import encode, redis_port
+from tests.security.accounts import password, token, write_accounts
+from tests.security.certificates import write_authority, write_certificate
+
+TOKEN = "t" * 40
+
+
+@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def make_loop(request):
+    return request.param
+
+
+@pytest.fixture
+def port(make_loop):
+    with redis_port(make_loop=make_loop) as port:
+        yield port
+
+
+@pytest.fixture
+def accounts(tmp_path):
+    return write_accounts(
+        tmp_path / "accounts", app=[token(TOKEN), "write app/", "read flags/"], root=[password("pw"), "write"]
+    )
+
+
+def test_the_page_lists_exactly_the_supported_commands():
+    table = [line for line in section(read("docs/REDIS.md"), "Commands").splitlines() if line.startswith("|")]
+    assert sorted(re.findall("`([A-Z]+)`", "".join(table))) == sorted(
+        name.decode().upper() for name in COMMANDS
+    )
+
+
+def test_the_port_needs_an_address_of_its_own():
+    with pytest.raises(SettingsError, match="redis-listen and listen are both"):
+        Settings(redis_listen="127.0.0.1:7700")
+
+
+def test_errors_name_the_remedy(port):
+    client = port.connect()
+    assert "--redis-flush" in client("flushdb")
+    assert "use database 0" in client("select 1")
+    assert "StringRedisSerializer" in client("set", b"\xac\xed", "v")
+    assert re.match("ERR unknown command 'eval'.*no Lua", client("eval x 0"))
+    assert f"the limit is {VALUE_BYTES_MAX}" in client("set k", b"x" * (VALUE_BYTES_MAX + 1))
+    assert client("set k", b"x" * VALUE_BYTES_MAX) == "OK"
+    assert "64 MiB" in client("mget", *["k"] * 65)
+    assert client.pipeline("sadd s a", "srandmember s -9000000000000")[1].startswith(
+        "ERR the result is larger"
+    )
+    metrics = port.http.get("/metrics").body.decode()
+    assert 'kvgossip_redis_commands_total{command="unknown"} 1.0' in metrics
+    assert 'kvgossip_redis_errors_total{code="ERR"} 7.0' in metrics
+    assert "kvgossip_redis_connections 1.0" in metrics
+
+
+def test_an_account_reaches_only_its_keys_with_every_command(accounts):
+    with redis_port(accounts=accounts, redis_flush=True) as port:
+        root, app = port.connect(), port.connect()
+        assert root.pipeline("auth root no", "auth root pw")[0].startswith("WRONGPASS")
+        root.pipeline("set secret 1", "hset secret-h f 1", "sadd secret-s m", "set flags/a 1", "set app/a 1")
+        for _ in range(4):
+            assert root("get secret") == b"1"
+        assert port.node.read_cache.hit_count
+        assert {reply[:6] for reply in (app("get secret"), app("ping"), app("hello 3"))} == {"NOAUTH"}
+        assert app("hello 2 auth default", TOKEN)[1] == b"kvgossip"
+        for name, command in COMMANDS.items():
+            for key in ("secret", "secret-h", "secret-s", *["flags/a"] * (command.mode.value == "write")):
+                if command.keys[0] == 1 and (name, key) != (b"copy", "flags/a"):
+                    words = [
+                        name,
+                        key,
+                        *["app/b" if b"rename" in name or name == b"copy" else 1] * (abs(command.arity) - 2),
+                    ]
+                    words += ["persist"] * (name == b"getex")
+                    assert app.pipeline(words)[0].startswith("NOPERM"), words
+        assert app.pipeline("keys *", "dbsize", "scan 0") == [
+            [b"app/a", b"flags/a"],
+            2,
+            [b"0", [b"app/a", b"flags/a"]],
+        ]
+        assert {app("randomkey") for _ in range(30)} <= {b"app/a", b"flags/a"}
+        assert app("mset app/b 1 flags/b 1") == "NOPERM this account lacks the permission: write flags/b"
+        assert app.pipeline("flushall", "keys *") == ["OK", [b"flags/a"]]
+        app("subscribe __keyevent@0__:set")
+        root.pipeline("set secret 2", "set flags/a 2")
+        assert app.read()[2] == b"flags/a"
+        assert app.pipeline("reset", "get flags/a")[1].startswith("NOAUTH")
+
+
+@pytest.mark.long
+def test_a_connection_is_closed_when_its_account_loses_a_permission(accounts):
+    with redis_port(accounts=accounts) as port:
+        app = port.connect()
+        assert app("auth", TOKEN) == "OK"
+        write_accounts(accounts, app=[token(TOKEN), "read flags/"])
+        assert app.read() == "NOPERM this account lacks the permission: write app/"
+        assert app.is_closed()
+
+
+def test_with_a_certificate_the_port_requires_tls(tmp_path, make_loop):
+    authority = write_authority(tmp_path)
+    write_certificate(tmp_path / "node.pem")
+    with redis_port(tls_cert=tmp_path / "node.pem", make_loop=make_loop) as port:
+        client = port.connect(ssl.create_default_context(cafile=authority))
+        assert client.pipeline(("set", "k", b"x" * 500_000), "strlen k", "quit") == ["OK", 500_000, "OK"]
+        assert "rediss://" in port.connect()("ping")
+
+
+def test_the_body_of_an_http_request_is_not_executed(port):
+    client = port.connect()
+    client.sock.sendall(b"POST / HTTP/1.1\r\nHost: n\r\n\r\nset k v\r\n")
+    assert "Protocol error" in client.read()
+    assert client.is_closed()
+    assert port.connect()("get k") is None
+
+
+def test_a_client_that_closes_its_side_gets_its_replies(port):
+    client = port.connect()
+    client.sock.sendall(b"set k v\nget k\n")
+    client.sock.shutdown(socket.SHUT_WR)
+    assert client.file.read() == b"+OK\r\n$1\r\nv\r\n"
+
+
+def test_a_pipeline_may_be_sent_whole_before_its_replies_are_read(port):
+    word = b"x" * 100_000
+    assert port.connect().pipeline(*[("echo", word)] * 200) == [word] * 200
+
+
+def test_a_client_that_does_not_read_is_bounded_and_then_closed(port, monkeypatch):
+    monkeypatch.setattr(connection, "UNREAD_PIPELINE_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(server, "SWEEP_S", 0.02)
+    greedy, other = port.connect(), port.connect()
+    other("set k", b"x" * 20_000)
+    greedy.sock.setblocking(False)
+
+    def is_no_longer_read():
+        try:
+            greedy.sock.send(encode("get", "k") * 5_000)
+        except BlockingIOError:
+            return port.listener._connections._held_bytes > 1 << 20
+
+    until(is_no_longer_read, "the node stops reading", pause_s=0)
+    assert port.listener._connections._held_bytes < 4 << 20
+    assert other("ping") == "PONG"
+    monkeypatch.setattr(server, "UNREAD_TIMEOUT_S", 0.0)
+    until(lambda: port.listener.connection_count == 1, "it is closed")
+
+
+def test_the_connection_that_holds_the_most_memory_is_closed(port, monkeypatch):
+    monkeypatch.setattr(server, "HELD_BYTES_MAX", 1 << 20)
+    small, large = port.connect(), port.connect()
+    unfinished = encode("set", "k", b"x" * 100_000)
+    small.sock.sendall(unfinished[:-1])
+    large.sock.sendall(encode("mset", *[b"x" * 100_000] * 12)[:-1])
+    assert large.read().startswith("OOM")
+    small.sock.sendall(unfinished[-1:])
+    assert small.read() == "OK"
+
+
+def test_connections_are_limited_and_an_idle_one_makes_room(port, monkeypatch):
+    monkeypatch.setattr(server, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(server, "RECLAIM_AFTER_S", 1e9)
+    monkeypatch.setattr(server, "SWEEP_S", 0.02)
+    subscriber = port.connect()
+    subscriber("subscribe __keyevent@0__:set")
+    idle = port.connect()
+    assert idle("ping") == "PONG"
+    assert port.connect().read() == "ERR max number of clients reached"
+    monkeypatch.setattr(server, "RECLAIM_AFTER_S", 0.0)
+    until(lambda: port.connect()("set k v") == "OK", "there is room")
+    assert idle.is_closed()
+    assert subscriber.read()[2] == b"k"
+
+
+def test_idle_connections_and_unfinished_commands_time_out_but_subscribers_do_not(monkeypatch):
+    monkeypatch.setattr(server, "HEAD_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(server, "SWEEP_S", 0.02)
+    with redis_port(tuning=Tuning(connection_idle_ms=3_600_000)) as port:
+        subscriber, idle, slow = port.connect(), port.connect(), port.connect()
+        subscriber("subscribe news")
+        slow.sock.sendall(b"*2\r\n$3\r\nget")
+        assert "did not arrive in time" in slow.read()
+        port.listener._connections._idle_s = 0.05
+        assert idle.is_closed()
+        assert subscriber("ping") == [b"pong", b""]
+
+
+def test_a_node_that_stops_says_so_and_closes_its_connections(port):
+    client, subscriber = port.connect(), port.connect()
+    subscriber("psubscribe *")
+    client.pipeline("set k v", "get k")
+    assert [client("get k") for _ in range(3)] == [b"v"] * 3
+    assert subscriber.read()[0] == subscriber.read()[0] == b"pmessage"
+    port.run(port.node.drain())
+    assert {client(line).split()[0] for line in ("get k", "set k w", "ping", "wait 0 0")} == {"LOADING"}
+    assert b"loading:1" in client("info")
+    assert subscriber.read().startswith("LOADING")
+    port.run(port.listener.close())
+    assert client.is_closed()
