@@ -184,7 +184,10 @@ class Connection(asyncio.Protocol):
     def _handle_commit(self, result: Result | KvGossipError) -> None:
         step = self._after_commit
         if isinstance(result, Refused):
-            error = OperationError(Reason(result.reason.value), result.detail)
+            is_stopping = step is None and not self.client.node.is_ready
+            error = OperationError(
+                Reason.NOT_READY if is_stopping else Reason(result.reason.value), result.detail
+            )
             self._pipeline.fail(error, has_run=step is not None)
         else:
             self._pipeline.confirm()

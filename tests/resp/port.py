@@ -126,11 +126,10 @@ def cluster(count, data_dirs=(), **settings):
             data_dir = data_dirs[index] if index < len(data_dirs) else None
             port = redis_port(f"n{index}", seeds=seeds, allow_faults=True, data_dir=data_dir, **settings)
             ports.append(stack.enter_context(port))
-        for port in ports:
-            until(
-                lambda port=port: (
-                    port.node.is_ready and len(port.http.get("/v1/members").json()["members"]) == count
-                ),
-                "met",
-            )
+
+        def have_met():
+            states = [one.state for port in ports for one in port.node.replica.members(port.node.now())]
+            return states == ["alive"] * count**2 and all(port.node.is_ready for port in ports)
+
+        until(have_met, "they have met")
         yield ports

@@ -1,14 +1,11 @@
 """Random commands get the same replies from kvgossip and from redis-server."""
 
-import os
-import shutil
 import socket
-import subprocess
 from random import Random
 
 import pytest
 
-from tests.faults.calls import until
+from tests.cli.data.redis_server import running_redis
 from tests.resp.port import Client, Error, Members, redis_port
 from tests.suites import long
 
@@ -26,17 +23,18 @@ OPERANDS = {
     "P": ("*", "a*", "?", "[a-b]", "[^a]*", "*b", "\\a", "[", "f", "[b-a]?"),
 }
 TEMPLATES = """
-    get K; set K V; set K V; set K V O; set K V O O; set K V exat T; set K V exat T O; setnx K V; getset K V; getdel K
-    getex K; getex K O; getex K exat T; mget K K; mset K V K V; mset K V K; msetnx K V K V; strlen K; append K V
-    getrange K N N; substr K N N; setrange K N V; incr K; decr K; incrby K N; decrby K N; incrbyfloat K D
-    del K; del K K; unlink K; exists K K; touch K; type K; expireat K T; expireat K T C; expireat K T C C; persist K
-    expiretime K; pexpiretime K; keys P; dbsize; rename K K; renamenx K K; copy K K; copy K K replace
-    scan 0 match P count 100; scan 0 type hash count 100; ping; echo V; get; nothing K
-    hset K F V; hset K F V F V; hset K F V F; hmset K F V; hsetnx K F V; hget K F; hmget K F F; hgetall K; hdel K F F
-    hexists K F; hlen K; hkeys K; hvals K; hstrlen K F; hincrby K F N; hscan K 0 match P; hrandfield K 9
-    hincrbyfloat K F 0.5; sadd K F; sadd K F F; srem K F F; smembers K; sismember K F; smismember K F F; scard K
-    sscan K 0; srandmember K 9; sinter K K; sunion K K; sdiff K K K; sintercard 2 K K limit N
-    multi; multi; exec; exec; exec; discard
+    get K; set K V; set K V; set K V O; set K V O O; set K V exat T; set K V exat T O; setnx K V;
+    getset K V; getdel K; getex K; getex K O; getex K exat T; mget K K; mset K V K V; mset K V K;
+    msetnx K V K V; strlen K; append K V; getrange K N N; substr K N N; setrange K N V; incr K; decr K;
+    incrby K N; decrby K N; incrbyfloat K D; del K; del K K; unlink K; exists K K; touch K; type K;
+    expireat K T; expireat K T C; expireat K T C C; persist K; expiretime K; pexpiretime K; keys P; dbsize;
+    rename K K; renamenx K K; copy K K; copy K K replace; scan 0 match P count 100;
+    scan 0 type hash count 100; ping; echo V; get; nothing K; hset K F V; hset K F V F V; hset K F V F;
+    hmset K F V; hsetnx K F V; hget K F; hmget K F F; hgetall K; hdel K F F; hexists K F; hlen K; hkeys K;
+    hvals K; hstrlen K F; hincrby K F N; hscan K 0 match P; hrandfield K 9; hincrbyfloat K F 0.5; sadd K F;
+    sadd K F F; srem K F F; smembers K; sismember K F; smismember K F F; scard K; sscan K 0;
+    srandmember K 9; sinter K K; sunion K K; sdiff K K K; sintercard 2 K K limit N; multi; multi; exec;
+    exec; exec; discard;
 """
 TEMPLATES = [one.split() for one in TEMPLATES.replace("\n", ";").split(";") if one.strip()]
 TIMED = [one.split() for one in ("setex K S V", "set K V ex S", "expire K S", "getex K ex S", "psetex K S V")]
@@ -45,19 +43,10 @@ UNORDERED = {"keys", "hkeys", "hvals", "hrandfield", "smembers", "srandmember", 
 
 @pytest.fixture(scope="module")
 def reference(tmp_path_factory):
-    if shutil.which("redis-server") is None:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)("needs redis-server")
-    path = tmp_path_factory.mktemp("r") / "s"
-    command = ["redis-server", "--port", "0", "--unixsocket", "s", "--save", ""]
-    with subprocess.Popen(command, cwd=path.parent, stdout=subprocess.DEVNULL) as process:
-        try:
-            sock = socket.socket(socket.AF_UNIX)
-            until(lambda: sock.connect_ex(str(path)) == 0, "redis-server listens")
-            client = Client(sock)
-            yield client
-            client.close()
-        finally:
-            process.terminate()
+    with running_redis(tmp_path_factory.mktemp("redis")) as port:
+        client = Client(socket.create_connection(("127.0.0.1", port)))
+        yield client
+        client.close()
 
 
 def draw(rng):

@@ -36,7 +36,8 @@ def parse(chunks, parser=None):
     parser, found = parser or Parser(), []
     with suppress(ProtocolError):
         for index, chunk in enumerate([*chunks, b""]):
-            parser.feed(chunk)
+            if chunk:
+                parser.feed(chunk)
             while index % 3 != 1 or index == len(chunks):
                 try:
                     if (command := parser.next()) is None:

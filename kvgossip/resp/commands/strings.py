@@ -5,6 +5,7 @@ from functools import partial
 from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX, VALUE_BYTES_MAX
+from kvgossip.model.rights import Act
 from kvgossip.model.value import Value
 from kvgossip.node.writing.changes import Write
 from kvgossip.resp import cached_gets
@@ -28,7 +29,7 @@ class Options(NamedTuple):
     expected: bytes = b""
     returns_old: bool = False
     time_option: bytes = b""
-    expires_ms: int = 0
+    time: bytes = b""
 
 
 _NO_OPTIONS = Options()
@@ -79,8 +80,8 @@ def set_(client: Client, name: bytes, body: bytes, *words: bytes) -> Steps[Reply
     if not words:
         yield from strings.put(keyspace, [strings.prepare(keyspace, name, body)])
         return OK
-    options = _parse_options(keyspace, "set", words)
-    old, expires_ms, is_set = None, options.expires_ms, True
+    options, old, is_set = _parse_options("set", words), None, True
+    expires_ms = _parse_time(keyspace, "set", options.time_option, options.time)
     if options.condition or options.returns_old or options.time_option == b"keepttl":
         keyspace.demand_write([name])
         kind, old = yield from keyspace.look_up(name)
@@ -149,13 +150,15 @@ def getdel(client: Client, name: bytes) -> Steps[Reply]:
 @COMMANDS.add("getex", -2, Mode.WRITE)
 def getex(client: Client, name: bytes, *words: bytes) -> Steps[Reply]:
     keyspace = client.keyspace
-    options = _parse_options(keyspace, "getex", words)
+    options, key = _parse_options("getex", words), keyspace.key_of(name, Act.WRITE)
     value = yield from strings.get(keyspace, name)
-    if value is not None and options.expires_ms:
-        yield from names.expire(keyspace, keyspace.key_of(name), options.expires_ms)
-    elif value is not None and value.expires_ms and options.time_option:
-        names.persist(keyspace, keyspace.key_of(name))
-    return _body_of(value)
+    if value is None:
+        return None
+    if expires_ms := _parse_time(keyspace, "getex", options.time_option, options.time):
+        yield from names.expire(keyspace, key, expires_ms)
+    elif value.expires_ms and options.time_option:
+        names.persist(keyspace, key)
+    return value.body
 
 
 @COMMANDS.add("append", 3, Mode.WRITE)
@@ -227,8 +230,8 @@ def _prepare_pairs(
     return writes
 
 
-def _parse_options(keyspace: Keyspace, command: str, words: Sequence[bytes]) -> Options:
-    options, time, is_set, left = _NO_OPTIONS, b"", command == "set", iter(words)
+def _parse_options(command: str, words: Sequence[bytes]) -> Options:
+    options, is_set, left = _NO_OPTIONS, command == "set", iter(words)
     for word in map(bytes.lower, left):
         operand = next(left, None) if word in _TIMES or word == b"ifeq" else b""
         if operand is None:
@@ -240,15 +243,16 @@ def _parse_options(keyspace: Keyspace, command: str, words: Sequence[bytes]) -> 
         elif options.time_option in (b"", word) and (
             word in _TIMES or word == (b"keepttl" if is_set else b"persist")
         ):
-            options, time = options._replace(time_option=word), operand
+            options = options._replace(time_option=word, time=operand)
         else:
             raise CommandError(SYNTAX)
-    if options.time_option not in _TIMES:
-        return options
-    return options._replace(expires_ms=_parse_time(keyspace, command, options.time_option, time))
+    return options
 
 
 def _parse_time(keyspace: Keyspace, command: str, option: bytes, time: bytes) -> int:
+    """Return the expiry time that an option gives, or 0 if it gives none."""
+    if option not in _TIMES:
+        return 0
     unit_ms, is_relative = _TIMES[option]
     since_ms = keyspace.wall_ms if is_relative else 0
     return min(
