@@ -13,7 +13,10 @@ connect to it twice. The failover test ignores the variable.
 """
 
 import os
+import shutil
 from collections.abc import Callable
+from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -23,19 +26,28 @@ from tests.redis_suites.servers import Server, start_with_redis_ports
 __all__ = ["make_cluster"]
 
 MakeServers = Callable[[int], list[Server]]
+TMPFS = Path("/dev/shm")
+TMPFS_FREE_BYTES_MIN = 2 << 30
 
 
 @pytest.fixture
 def make_servers(make_cluster: MakeCluster) -> MakeServers:
-    """Start an empty cluster with that many nodes, and return their Redis ports."""
+    """Start an empty cluster with that many nodes, and return their Redis ports.
+
+    The data directories are on a tmpfs if there is room. Valkey's tests send about 100,000 writes, one at a
+    time, and would spend minutes waiting for fsync on a disk.
+    """
     need("redis-cli")
+    has_room = TMPFS.is_dir() and shutil.disk_usage(TMPFS).free >= TMPFS_FREE_BYTES_MIN
 
     def make(count: int) -> list[Server]:
         if address := os.environ.get("REDIS_SUITES_SERVER"):
             server = Server(address)
             server.call("FLUSHALL")
             return [server] * count
-        return start_with_redis_ports(make_cluster(count, flags=["--redis-flush"]))
+        with mock.patch("tempfile.tempdir", str(TMPFS) if has_room else None):
+            cluster = make_cluster(count, flags=["--redis-flush"])
+        return start_with_redis_ports(cluster)
 
     return make
 

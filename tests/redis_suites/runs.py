@@ -16,7 +16,7 @@ from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.servers import Server
 
 LISTS = Path(__file__).parent / "lists"
-TIMEOUT_S = 300
+TIMEOUT_S = 400
 FAILURE_CHARACTERS_MAX = 1_500
 
 

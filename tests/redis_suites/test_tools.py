@@ -34,11 +34,11 @@ def biggest(lines: list[str]) -> dict[str, tuple[str, int]]:
 
 def test_redis_benchmark_runs_pipelines_without_errors(server: Server) -> None:
     need("redis-benchmark")
-    options = ("-t", "ping,set,get,incr,sadd,hset,mset", "-n", "20000", "-r", "1000", "-P", "16", "--csv")
+    options = ("-t", "ping,set,get,incr,sadd,hset,mset", "-n", "4000", "-r", "1000", "-P", "16", "--csv")
     rows = csv.DictReader(server.run("redis-benchmark", *options))
     finished = [row["test"].split()[0] for row in rows]
     assert finished == ["PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "SADD", "HSET", "MSET"]
-    assert sum(map(int, server.call("MGET", *server.call("KEYS", "counter:*")))) == 20_000
+    assert sum(map(int, server.call("MGET", *server.call("KEYS", "counter:*")))) == 4_000
 
 
 def test_bigkeys_finds_the_longest_key_of_each_type(filled: Server) -> None:

@@ -10,7 +10,7 @@ from kvgossip.cli.demo.local_cluster import free_addresses
 from tests.faults.conftest import need
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import valkey_tests
-from tests.redis_suites.runs import Result, check_suite, read_list, run_to_end
+from tests.redis_suites.runs import TIMEOUT_S, Result, check_suite, read_list, run_to_end
 from tests.redis_suites.servers import Server
 
 pytestmark = pytest.mark.redis
@@ -52,7 +52,7 @@ def test_unit_passes(unit: str, make_servers: MakeServers, tmp_path: Path) -> No
             *("--host", server.host, "--port", server.port, "--baseport", str(free_port + RUNNER_PORTS)),
             *("--clients", "1", "--durable", "--singledb", "--ignore-encoding", "--ignore-digest"),
             *("--tags", EXCLUDED_TAGS, "--skipfile", "skipped.txt"),
-            *("--timeout", "120"),  # without progress; it then names the test that hangs
+            *("--timeout", str(TIMEOUT_S - 30)),  # for a single test, which the runner then names
         ]
         exit_code, output = run_to_end(command, cwd=tmp_path)
         failures = [failure.strip() for failure in FAILURE.findall(output)]
