@@ -124,6 +124,8 @@ def ttl_text(ttl: object) -> str | None:
     """Return a TTL in seconds, or None for none. Raises ``TypeError`` or ``InvalidArgument``."""
     if ttl is None:
         return None
+    if type(ttl) is int and 0 < ttl <= TTL_S_MAX:
+        return str(ttl)
     text = duration_text("ttl", ttl)
     if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) or not 0 < float(text) <= TTL_S_MAX:
         raise InvalidArgument(

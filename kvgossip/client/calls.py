@@ -11,19 +11,39 @@ from kvgossip.client.asking.targets import Text, prefix_target, prefix_text, tar
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Siblings, Written
 from kvgossip.client.errors import InvalidArgument, TooFewCopies
-from kvgossip.client.values import BYTES
+from kvgossip.client.values import BYTES, decode
 
 ELEMENT_NAMES = {"set": "member", "map": "field"}
 _METHODS = {"put": "PUT", "delete": "DELETE", "add": "POST", "touch": "POST"}
 
 
 def get(key: str, max_staleness: Duration | None) -> Call[Entry | None]:
-    staleness = None if max_staleness is None else duration_text("max_staleness", max_staleness)
+    return entry_call(key, _get_request(key, max_staleness))
+
+
+def get_value(key: str, default: Any, max_staleness: Duration | None) -> Call[Any]:
+    """Read only the value of a key, which is cheaper than its ``Entry``."""
+
+    def read(reply: Reply) -> Any:
+        if reply.status == 200:
+            return decode(reply.body, reply.headers.get("Content-Type", BYTES))
+        expect(reply, 404)
+        return default
+
+    return Call(
+        _get_request(key, max_staleness), read, lambda entry: default if entry is None else entry.value
+    )
+
+
+def _get_request(key: str, max_staleness: Duration | None) -> Request:
+    if max_staleness is None:
+        return Request("GET", target_of("kv", key), operation=Operation("get", "kv", key))
+    staleness = duration_text("max_staleness", max_staleness)
     target = target_of("kv", key, {"max-staleness": staleness})
-    return entry_call(key, target, Operation("get", "kv", key, duration=staleness))
+    return Request("GET", target, operation=Operation("get", "kv", key, duration=staleness))
 
 
-def entry_call(key: str, target: str, operation: Operation) -> Call[Entry | None]:
+def entry_call(key: str, request: Request) -> Call[Entry | None]:
     """Read the value of a key or a field, which the result calls ``key``."""
 
     def read(reply: Reply) -> Entry | None:
@@ -40,7 +60,7 @@ def entry_call(key: str, target: str, operation: Operation) -> Call[Entry | None
             None if expires is None else int(expires),
         )
 
-    return Call(Request("GET", target, operation=operation), read)
+    return Call(request, read)
 
 
 def put(
@@ -57,21 +77,17 @@ def put(
     repeat: bool = False,
 ) -> Call[Written]:
     body, own_type = encode_value(key, value)
+    content_type, duration = content_type or own_type, None if ttl is None else ttl_text(ttl)
+    if kind == "kv" and if_match == "" and not if_absent and copies is None and context is None:
+        # The usual write, which costs much less without the general steps below.
+        operation = Operation("put", kind, key, None, body, content_type, duration)
+        target = target_of(kind, key) if duration is None else f"{target_of(kind, key)}?ttl={duration}"
+        headers = {"Content-Type": content_type}
+        request = Request("PUT", target, body, headers, None, False, False, repeat, False, operation)
+        return Call(request, _read_stored)
     etag, if_absent = etag_of(if_match), if_absent or if_match is None
     operation = Operation(
-        "put",
-        kind,
-        key,
-        None,
-        body,
-        content_type or own_type,
-        ttl_text(ttl),
-        0,
-        context,
-        etag,
-        if_absent,
-        False,
-        copies,
+        "put", kind, key, None, body, content_type, duration, 0, context, etag, if_absent, False, copies
     )
     return Call(request_of(operation, may_repeat=repeat), read_written)
 
@@ -155,6 +171,14 @@ def read_written(reply: Reply) -> Written:
         if reply.status == 202:
             raise too_few_copies(copies, members)
     return Written(reply.status == 201, headers.get("ETag", ""), copies, reply.context or "")
+
+
+def _read_stored(reply: Reply) -> Written:
+    """Like ``read_written``, for the usual write, whose response has neither copies nor a causal context."""
+    status = reply.status
+    if status not in (201, 204):
+        return read_written(reply)
+    return Written(status == 201, reply.headers.get("ETag", ""))
 
 
 def too_few_copies(copies: int, members: int) -> TooFewCopies:

@@ -102,8 +102,7 @@ class Client:
         The value comes back as it was stored: a string, bytes or decoded JSON. With ``max_staleness``, the
         node responds only if it was in sync with a peer that recently. Otherwise ``Unavailable`` is raised.
         """
-        entry = self.get_entry(key, max_staleness=max_staleness)
-        return default if entry is None else entry.value
+        return self._do(calls.get_value(key, default, max_staleness))
 
     def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
         """Return the value of a key with its content type, ETag and expiry time, or None if it has none.
@@ -276,8 +275,7 @@ class Client:
     # --
 
     def _do(self, call: Call[T]) -> T:
-        asker = self._asker
-        return call.read(asker.go_through(self._session.ask(asker.turn, call.request, asker.timeout_s)))
+        return call.read(self._asker.ask_in_session(self._session, call.request))
 
 
 class Mv:

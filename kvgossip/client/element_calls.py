@@ -178,9 +178,8 @@ def is_possible_field(name: str, field: object) -> bool:
 
 def get_field(name: str, field: str) -> Call[Entry | None]:
     text = _field(name, field)
-    return calls.entry_call(
-        field, target_of("map", name, {"field": text}), Operation("get", "map", name, text)
-    )
+    target = target_of("map", name, {"field": text})
+    return calls.entry_call(field, Request("GET", target, operation=Operation("get", "map", name, text)))
 
 
 def get_fields(name: str, fields: Sequence[str]) -> Call[list[Entry | None]]:

@@ -8,6 +8,7 @@ JSON = "application/json"
 BYTES = "application/octet-stream"
 FORM = "application/x-www-form-urlencoded"
 """The type that ``curl -d`` sends. A GET returns such text as ``text/plain``; listings keep this type."""
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 def encode(value: object) -> tuple[bytes, str]:
@@ -16,7 +17,7 @@ def encode(value: object) -> tuple[bytes, str]:
         return value.encode(), TEXT
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value), BYTES
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode(), JSON
+    return _ENCODER.encode(value).encode(), JSON
 
 
 def decode(body: bytes, content_type: str) -> Any:
@@ -27,7 +28,7 @@ def decode(body: bytes, content_type: str) -> Any:
         if media == JSON or media.endswith("+json"):
             return json.loads(body)
         if media.startswith("text/"):
-            return body.decode(_charset(parameters))
+            return body.decode(_charset(parameters) if parameters else "utf-8")
         if media == FORM and 0 not in body:
             return body.decode()
     except (ValueError, LookupError, RecursionError):  # it is not what its type says

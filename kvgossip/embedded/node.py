@@ -179,6 +179,10 @@ class Node(AsyncClient):
         is_tracked = "_caller" in vars(self) and self._caller.has_session
         return self._caller.token() if is_tracked else super().session
 
+    async def get(self, key: str, default: Any = None, *, max_staleness: Duration | None = None) -> Any:
+        entry = await self.get_entry(key, max_staleness=max_staleness)
+        return default if entry is None else entry.value
+
     async def get_entry(self, key: str, *, max_staleness: Duration | None = None) -> Entry | None:
         caller = self._caller
         if max_staleness is not None or type(key) is not str or not key or not caller.may_enter():

@@ -2,11 +2,11 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from email.message import Message
 from math import inf
 from time import monotonic
 
 from kvgossip.client.asking.async_asker import AsyncAsker
+from kvgossip.client.asking.headers import Headers
 from kvgossip.client.asking.request import Reply, Request
 from kvgossip.client.asking.turn import Turn
 from kvgossip.client.following.subscription import Event
@@ -44,7 +44,7 @@ class DirectWatches(AsyncAsker):
         await wait_until_ready(self._caller.node, TIMEOUT_S)
         events = self._events(str(prefix).encode(), token)
         await anext(events)  # a watch that cannot begin fails here
-        return Reply(200, Message(), b"", events)
+        return Reply(200, Headers(), b"", events)
 
     async def _events(self, prefix: bytes, token: str) -> AsyncIterator[Event]:
         watcher = None

@@ -345,6 +345,8 @@ def test_a_one_shot_command_imports_nothing_heavy(argv: tuple[str, ...]) -> None
         "aiohttp",
         "httptools",
         "asyncio",
+        "email",
+        "http.client",
         "rich",
         "rocksdict",
         "uvloop",

@@ -214,7 +214,7 @@ def test_a_connection_that_the_node_closed_meanwhile_is_opened_again_before_anyt
 def wait_for_end(client: Client) -> None:
     """Until the kernel knows that the other side has closed the connection."""
     ((connection,),) = client.asker._idle.values()
-    assert select([connection._http.sock], [], [], 10)[0]
+    assert select([connection._transport._socket], [], [], 10)[0]
 
 
 @pytest.mark.parametrize(

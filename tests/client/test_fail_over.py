@@ -1,11 +1,11 @@
 """Whom a client asks next, without any node: the outcomes are given."""
 
 import json
-from email.message import Message
 
 import pytest
 
-from kvgossip.client.asking.fail_over import CONNECT_S, ask
+from kvgossip.client.asking.fail_over import CONNECT_S, ask, first_attempt
+from kvgossip.client.asking.headers import Headers
 from kvgossip.client.asking.no_answer import ForeignResponse, TimedOut
 from kvgossip.client.asking.request import QUICK_BYTES_MAX, Reply, Request
 from kvgossip.client.asking.session import LOST_TOKENS_MAX, Session
@@ -22,13 +22,11 @@ NAMED = Request("POST", "/v1/kv/a?add=1", None, {"Idempotency-Key": "order-7"})
 
 
 def reply(status, problem="", session=None):
-    headers = Message()
-    if problem:
-        headers["Content-Type"] = "application/problem+json"
+    lines = "Content-Type: application/problem+json\n" if problem else ""
     if session:
-        headers["Kv-Session"] = session
+        lines += f"Kv-Session: {session}\n"
     document = {"type": f"/problems/{problem}", "title": "", "detail": ""}
-    return Reply(status, headers, json.dumps(document).encode() if problem else b"")
+    return Reply(status, Headers(f"\n{lines}"), json.dumps(document).encode() if problem else b"")
 
 
 NOT_READY, UNKNOWN = reply(503, "not-ready"), reply(503, "outcome-unknown")
@@ -173,7 +171,7 @@ def test_a_large_repeatable_write_gets_the_full_time_out(size, is_quick):
 
 def headers(asking, outcome=None):
     attempt = next(asking) if outcome is None else asking.send(outcome)
-    return attempt.request.headers["Kv-Session"]
+    return attempt.request.session
 
 
 def end(asking, outcome):
@@ -195,6 +193,19 @@ def test_a_session_goes_along_and_requests_that_overlap_lose_nothing():
     end(last, reply(200, session="s4"))
     assert session.text == "s4"
     assert headers(Session(session.text).ask(order, READ, 1)) == "s4"
+
+
+@pytest.mark.parametrize("request_", [READ, WRITE])
+def test_failover_resumes_from_the_attempt_that_was_made_whatever_has_changed_since(request_):
+    session, order = Session("s1"), turn()
+    snapshot, urls = session.snapshot(), order.order()
+    made = first_attempt(urls, request_.in_session(snapshot[0]), 10)
+    go(session.ask(order, READ, 10), GONE, reply(200, session="s2"))  # another thread
+    asking = session.ask(order, request_, 10, (snapshot, urls))
+    assert next(asking) == made
+    assert asking.send(GONE).url.host == "n1"
+    end(asking, reply(200, session="s3"))
+    assert session.text == "s2, s3"
 
 
 def test_a_token_that_no_node_takes_begins_a_new_session():
@@ -266,5 +277,5 @@ def test_a_strict_session_is_never_given_up():
 
 def test_a_client_without_a_session_sends_none():
     session = Session(None)
-    assert next(session.ask(turn(), READ, 1)).request.headers is None
+    assert headers(session.ask(turn(), READ, 1)) == ""
     assert headers(session.resume("s1").ask(turn(), READ, 1)) == "s1"

@@ -1,11 +1,11 @@
 """Pagination and request targets, without a node."""
 
 import json
-from email.message import Message
 
 import pytest
 
 from kvgossip.client import listings
+from kvgossip.client.asking.headers import Headers
 from kvgossip.client.asking.request import Reply
 from kvgossip.client.asking.targets import RawText, target_of
 
@@ -15,7 +15,7 @@ def read(listing, *documents):
     found, targets = [], []
     for page, document in zip(listing, documents, strict=True):
         targets.append(page.request.target)
-        found += page.read(Reply(200, Message(), json.dumps(document).encode()))
+        found += page.read(Reply(200, Headers(), json.dumps(document).encode()))
     return found, targets
 
 

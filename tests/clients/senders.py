@@ -143,7 +143,7 @@ def _request(to: Target, method: str, path: str, headers: dict[str, str], body: 
 
 
 def _answer(reply: Reply) -> Answer:
-    received = {name.lower(): ", ".join(reply.headers.get_all(name, [])) for name in reply.headers}
+    received = {name.lower(): ", ".join(reply.headers.get_all(name)) for name in reply.headers}
     return Answer(reply.status, received, reply.body, reply.status < 400)
 
 

@@ -1,13 +1,16 @@
 """What people do every day with a key-value store, by curl, by requests and by Node's fetch."""
 
+import asyncio
 import json
 import subprocess
 from base64 import b64decode
 from collections.abc import Iterator
 from pathlib import Path
+from random import Random
 
 import pytest
 
+from kvgossip import AsyncClient, Client
 from tests.api.served import memory_node, serving
 from tests.clients.nginx import PASSWORD, USER, proxy
 from tests.clients.senders import SENDERS, Send, Target
@@ -108,6 +111,26 @@ def test_a_write_without_ttl_ends_the_expiry(target: Target, client: tuple[str, 
     assert "kv-expires" in send(target, "GET", path, {}, None).headers
     send(target, "PUT", path, TEXT, b"y")
     assert "kv-expires" not in send(target, "GET", path, {}, None).headers
+
+
+def test_the_python_clients_send_and_receive_large_bodies_and_streams(target: Target) -> None:
+    url = target.url.replace("://", f"://{':'.join(target.user)}@") if target.user else target.url
+    values = {f"large/{number}": Random(number).randbytes(1 << 20) for number in range(3)}
+
+    async def read_asynchronously() -> None:
+        async with AsyncClient(url, ca_file=target.certificate) as kv, kv.follow("large/") as followed:
+            assert [await kv.get(key) for key in values] == list(values.values())
+            assert {key: value async for key, value in kv.items("large/")} == values
+            assert {f"large/{name}": value for name, value in followed.items()} == values
+
+    with Client(url, ca_file=target.certificate) as kv:
+        kv.set("large/0", values["large/0"])
+        kv.batch().set("large/1", values["large/1"]).set("large/2", values["large/2"]).run()
+        assert [kv.get(key) for key in values] == list(values.values())
+        assert dict(kv.items("large/")) == values
+        with kv.follow("large/") as followed:
+            assert {f"large/{name}": value for name, value in followed.items()} == values
+    asyncio.run(read_asynchronously())
 
 
 def test_wget_takes_siblings_for_success(tmp_path: Path) -> None:

@@ -76,7 +76,7 @@ def _read_answer(nodes: Nodes, key: Key, answer: Mapping[str, Any]) -> Present:
     if status == 413:  # too large for a line
         target, headers = key_target("mv", name_of(key)), {"Accept": "application/json"}
         reply = Client(nodes).request("GET", target, headers=headers).check(200, 300)
-        siblings, context, etag = json.loads(reply.body), reply.context, reply.headers["ETag"]
+        siblings, context, etag = json.loads(reply.body), reply.context, reply.headers.get("ETag")
     elif status not in (200, 300):
         raise refusal_in(answer)
     elif "siblings" in answer:

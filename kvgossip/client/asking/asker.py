@@ -5,57 +5,24 @@ The pool has no lock, so a signal handler may use a client that it has interrupt
 """
 
 import os
-from collections.abc import Iterator
-from http.client import HTTPException, HTTPResponse
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from kvgossip.client.asking.connection import Connection
-from kvgossip.client.asking.fail_over import Asking, Attempt, Outcome, ask
-from kvgossip.client.asking.no_answer import check_is_node, not_reached
+from kvgossip.client.asking.fail_over import Asking, Outcome, ask, first_attempt
+from kvgossip.client.asking.no_answer import check_is_node
 from kvgossip.client.asking.request import Reply, Request
 from kvgossip.client.asking.turn import Turn
-from kvgossip.client.errors import NotReached, RequestError
+from kvgossip.client.errors import RequestError
 from kvgossip.client.nodes.access import Access
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.client.process import abandon
 
+if TYPE_CHECKING:  # commands have no session, and start sooner without its imports
+    from kvgossip.client.asking.session import Session
+
 KEPT_MAX = 64
 """Connections to one node that are kept while nobody needs them."""
-
-
-class Stream:
-    """The body of a 200 that is read as it comes, over a connection of its own."""
-
-    def __init__(self, connection: Connection, answer: HTTPResponse, access: Access) -> None:
-        self._connection = connection
-        self._answer = answer
-        self._access = access
-
-    def read(self, count: int) -> bytes:
-        """That many bytes, fewer at the end only. Raises ``NotReached`` if the connection breaks."""
-        try:
-            return self._answer.read(count)
-        except (OSError, HTTPException) as error:
-            raise self._broken(error) from None
-
-    def __iter__(self) -> Iterator[bytes]:
-        """The lines as they come; then the connection is closed. Raises ``NotReached`` if it breaks."""
-        try:
-            while line := self._answer.readline():
-                yield line
-        except (OSError, HTTPException) as error:
-            raise self._broken(error) from None
-        finally:
-            self.close()
-
-    def close(self) -> None:
-        self._connection.close()
-
-    def shut_down(self) -> None:
-        """End it under a thread that reads it."""
-        self._connection.shut_down()
-
-    def _broken(self, error: Exception) -> NotReached:
-        return not_reached(self._connection.url, self._access, error)
 
 
 class Asker:
@@ -71,65 +38,78 @@ class Asker:
 
     def ask(self, request: Request) -> Reply:
         """Raises ``RequestError`` if no node answers."""
-        return self.go_through(ask(self.turn, request, self.timeout_s))
+        return self._go_through(ask(self.turn, request, self.timeout_s))
 
-    def go_through(self, asking: Asking) -> Reply:
-        """Do what ``asking`` says, and return its answer. Raises ``RequestError``."""
-        outcome: Outcome | None = None
+    def ask_in_session(self, session: "Session", request: Request) -> Reply:
+        """Raises ``RequestError`` if no node answers.
+
+        Nearly every GET and PUT is served by the first node, and so does without the generators of session
+        and failover. They take over after any other outcome.
+        """
+        turn, timeout_s = self.turn, self.timeout_s
+        if request.method not in ("GET", "PUT"):
+            return self._go_through(session.ask(turn, request, timeout_s))
+        snapshot, urls = session.snapshot(), turn.order()
+        marked, has_others = request.in_session(snapshot[0]), len(urls) > 1
+        if has_others:
+            outcome = self._try(*first_attempt(urls, marked, timeout_s))
+        else:
+            outcome = self._try(urls[0], marked, timeout_s)
+        if isinstance(outcome, Reply) and (outcome.status < 400 or outcome.status == 404):
+            if has_others:
+                turn.begin_with(urls[0])
+            session.update(snapshot, outcome)
+            return outcome
+        asking = session.ask(turn, request, timeout_s, (snapshot, urls))
+        next(asking)
+        return self._go_through(asking, outcome)
+
+    def close(self) -> None:
+        """Close the connections that nobody uses. Another request opens new ones."""
+        if self._pid != os.getpid():
+            self._leave_parent()
+        for idle in list(self._idle.values()):
+            with suppress(IndexError):
+                while True:
+                    idle.pop().close()
+
+    def _go_through(self, asking: Asking, outcome: Outcome | None = None) -> Reply:
+        """Do what ``asking`` says, and return its answer. ``outcome`` is that of its last attempt, if any."""
         while True:
             try:
                 attempt = asking.send(outcome)  # type: ignore[arg-type]  # None begins it
             except StopIteration as end:
                 reply: Reply = end.value
                 return reply
-            try:
-                outcome = self._try(attempt)
-            except RequestError as error:
-                outcome = error
+            outcome = self._try(*attempt)
 
-    def close(self) -> None:
-        """Close the connections that nobody uses. Another request opens new ones."""
-        for idle in list(self._own_connections().values()):
-            while (connection := _pop(idle)) is not None:
-                connection.close()
-
-    def _try(self, attempt: Attempt) -> Reply:
-        connection = self._take(attempt.url)
-        reply = connection.ask(attempt.request, connect_s=attempt.connect_s)
-        if reply.stream is None:
-            self._put_back(connection)
+    def _try(self, url: NodeUrl, request: Request, connect_s: float) -> Outcome:
+        if self._pid != os.getpid():
+            self._leave_parent()
+        idle = self._idle.setdefault(url, [])
         try:
-            check_is_node(attempt.url, self.access, attempt.request, reply)
-        except RequestError:
+            connection = idle.pop()
+        except IndexError:
+            connection = Connection(url, self.timeout_s, self.access)
+        try:
+            reply = connection.ask(request, connect_s=connect_s)
+        except RequestError as error:
+            return error
+        if reply.stream is None:
+            if len(idle) < KEPT_MAX:
+                idle.append(connection)
+            else:
+                connection.close()
+        try:
+            check_is_node(url, self.access, request, reply)
+        except RequestError as error:
             if reply.stream is not None:
                 connection.close()
-            raise
-        if reply.stream is None:
-            return reply
-        return reply._replace(stream=Stream(connection, reply.stream, self.access))
+            return error
+        return reply
 
-    def _take(self, url: NodeUrl) -> Connection:
-        return _pop(self._own_connections().get(url, [])) or Connection(url, self.timeout_s, self.access)
-
-    def _put_back(self, connection: Connection) -> None:
-        idle = self._own_connections().setdefault(connection.url, [])
-        if len(idle) < KEPT_MAX:
-            idle.append(connection)
-        else:
-            connection.close()
-
-    def _own_connections(self) -> dict[NodeUrl, list[Connection]]:
-        """The idle connections that this process has opened."""
-        pid = os.getpid()
-        if self._pid != pid:
-            abandon(self._idle)
-            self._idle = {}
-            self._pid = pid
-        return self._idle
-
-
-def _pop(idle: list[Connection]) -> Connection | None:
-    try:
-        return idle.pop()
-    except IndexError:
-        return None
+    def _leave_parent(self) -> None:
+        """Abandon the idle connections of the process that this one was forked from."""
+        abandon(self._idle)
+        self._idle = {}
+        self._pid = os.getpid()

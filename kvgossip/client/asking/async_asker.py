@@ -8,6 +8,7 @@ from kvgossip.client.asking.async_connection import AsyncConnection
 from kvgossip.client.asking.fail_over import Asking, Attempt, Outcome, ask
 from kvgossip.client.asking.no_answer import check_is_node
 from kvgossip.client.asking.request import Reply, Request
+from kvgossip.client.asking.session import Session
 from kvgossip.client.asking.turn import Turn
 from kvgossip.client.errors import RequestError
 from kvgossip.client.nodes.access import Access
@@ -38,9 +39,21 @@ class AsyncAsker:
 
     async def ask(self, request: Request) -> Reply:
         """Raises ``RequestError`` if no node answers."""
-        return await self.go_through(ask(self.turn, request, self.timeout_s))
+        return await self._go_through(ask(self.turn, request, self.timeout_s))
 
-    async def go_through(self, asking: Asking) -> Reply:
+    async def ask_in_session(self, session: Session, request: Request) -> Reply:
+        """Raises ``RequestError`` if no node answers."""
+        return await self._go_through(session.ask(self.turn, request, self.timeout_s))
+
+    def close(self) -> None:
+        """Close the connections that nobody uses. Another request opens new ones."""
+        pool = self._pool()
+        idle, pool.idle = pool.idle, {}
+        for connections in idle.values():
+            for connection in connections:
+                connection.close()
+
+    async def _go_through(self, asking: Asking) -> Reply:
         """Do what ``asking`` says, and return its answer. Raises ``RequestError``."""
         outcome: Outcome | None = None
         while True:
@@ -53,14 +66,6 @@ class AsyncAsker:
                 outcome = await self._try(attempt)
             except RequestError as error:
                 outcome = error
-
-    def close(self) -> None:
-        """Close the connections that nobody uses. Another request opens new ones."""
-        pool = self._pool()
-        idle, pool.idle = pool.idle, {}
-        for connections in idle.values():
-            for connection in connections:
-                connection.close()
 
     async def _try(self, attempt: Attempt) -> Reply:
         pool, url = self._pool(), attempt.url

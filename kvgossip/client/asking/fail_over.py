@@ -12,10 +12,12 @@ request. If all others fail, it gets a second attempt with the full time-out, so
 An increment with an ``Idempotency-Key`` can be repeated safely, but only at a node that has heard of the
 first attempt. While its outcome is unknown, it stays with the node that got it.
 
-``ask`` is a generator. It yields each attempt, is sent the outcome, and returns the response.
+``ask`` is a generator. It yields each attempt, is sent the outcome, and returns the response. A GET or a PUT
+always begins with ``first_attempt``, so a caller may make that one itself, and needs the generator only if it
+fails.
 """
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from typing import NamedTuple
 
 from kvgossip.client.asking.no_answer import ForeignResponse, TimedOut
@@ -56,7 +58,15 @@ def ask(turn: Turn, request: Request, timeout_s: float) -> Asking:
         ready = yield from ask(turn, probe, timeout_s)
         if ready.status != 200:
             return ready
-    return (yield from _ask_in_turn(turn, request, timeout_s))
+    return (yield from ask_in_order(turn, turn.order(), request, timeout_s))
+
+
+def first_attempt(urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Attempt:
+    """Return the attempt at the first of ``urls``, which gets less time if there are others."""
+    if len(urls) == 1:
+        return Attempt(urls[0], request, timeout_s)
+    hurried = request._replace(is_answered_at_once=True) if request.is_quick else request
+    return Attempt(urls[0], hurried, min(CONNECT_S, timeout_s))
 
 
 def ask_briefly(
@@ -69,13 +79,11 @@ def ask_briefly(
     return outcome
 
 
-def _ask_in_turn(turn: Turn, request: Request, timeout_s: float) -> Asking:
+def ask_in_order(turn: Turn, urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Asking:
+    """Like ``ask``, for a request that is not tied to a node, and with ``urls`` as the order of the nodes."""
     refusal: Reply | None = None
     errors: dict[NodeUrl, RequestError] = {}
-    urls = turn.order()
-    short_s = min(CONNECT_S, timeout_s)
-    hurried = request._replace(is_answered_at_once=True) if len(urls) > 1 and request.is_quick else request
-    attempts = [Attempt(url, hurried, short_s) for url in urls[:-1]] + [Attempt(urls[-1], request, timeout_s)]
+    attempts = [first_attempt(urls[index:], request, timeout_s) for index in range(len(urls))]
     for attempt in attempts:  # grows by second attempts
         url = attempt.url
         outcome = yield attempt

@@ -2,9 +2,9 @@
 
 import json
 import ssl
-from http.client import HTTPException, IncompleteRead
 
 from kvgossip.client.asking.request import Reply, Request
+from kvgossip.client.asking.response_parser import BrokenResponse, NotHttp
 from kvgossip.client.errors import NoNode, NotReached, RequestError, SettingError, refused
 from kvgossip.client.nodes.access import Access
 from kvgossip.client.nodes.node_url import NodeUrl, without_secrets
@@ -40,6 +40,8 @@ def check_is_node(url: NodeUrl, access: Access, request: Request, reply: Reply) 
     A proxy's 404 must not look like a missing key, nor its maintenance page like a value.
     """
     status = reply.status
+    if status < 300 and "\nKv-" in reply.headers.text and request.target.startswith("/v1/kv/"):
+        return  # the usual case, which none of the checks below can reject
     if status in _REDIRECTS:
         where = without_secrets(reply.headers.get("Location", "nowhere"))
         raise SettingError(f"{url.shown}: the server redirects to {where}; correct {access.names.url}")
@@ -78,17 +80,17 @@ def check_is_node(url: NodeUrl, access: Access, request: Request, reply: Reply) 
 def _is_from_node(request: Request, reply: Reply) -> bool:
     """Whether a success has any mark of a node. Proxies may replace some headers, so one mark is enough."""
     headers = reply.headers
-    if any(name.lower().startswith("kv-") for name in headers):
+    if "\nkv-" in headers.text.lower():
         return True
-    if "sandbox" in headers.get_all("Content-Security-Policy", []):
+    if "sandbox" in headers.get_all("Content-Security-Policy"):
         return True
     if request.target == "/readyz":
         return reply.body.startswith(b"ok\n")
     if _names_a_value(request):
         return False  # a value may have any type
     if request.is_streamed or request.target == "/v1/batch":
-        return headers.get_content_type() == "application/x-ndjson"
-    return headers.get_content_type() == "application/json" and "Kv-Session" not in (request.headers or {})
+        return headers.media_type == "application/x-ndjson"
+    return headers.media_type == "application/json" and not request.session
 
 
 def _is_cut_off(request: Request, reply: Reply) -> bool:
@@ -96,7 +98,7 @@ def _is_cut_off(request: Request, reply: Reply) -> bool:
     headers = reply.headers
     if "Content-Length" in headers or "Transfer-Encoding" in headers or not reply.body:
         return False
-    if headers.get_content_type() != "application/json" or _names_a_value(request):
+    if headers.media_type != "application/json" or _names_a_value(request):
         return False
     try:
         json.loads(reply.body)
@@ -111,15 +113,17 @@ def _names_a_value(request: Request) -> bool:
 
 def _has_lost_its_path(request: Request, reply: Reply) -> bool:
     """Whether a proxy has rewritten the path of a key, which every node knows."""
-    return reply.status == 404 and request.target.startswith("/v1/kv/") and reply.problem == "unknown-path"
+    if reply.status != 404 or b"unknown-path" not in reply.body:  # spares a missing key the JSON parser
+        return False
+    return request.target.startswith("/v1/kv/") and reply.problem == "unknown-path"
 
 
 def _why(url: NodeUrl, access: Access, error: Exception) -> str:
     if isinstance(error, ssl.SSLError):
         return access.why_no_tls(error)
-    if isinstance(error, IncompleteRead):
+    if isinstance(error, BrokenResponse):
         return "the connection broke"
-    if isinstance(error, HTTPException) and not isinstance(error, ConnectionError):
+    if isinstance(error, NotHttp):
         return f"the server does not speak HTTP; correct {access.names.url}"
     is_here = url.host in _THIS_MACHINE or url.host.startswith("127.")
     return why_not_reached(error, if_it_runs="" if is_here else "its --listen may be on loopback")

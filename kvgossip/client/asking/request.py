@@ -2,9 +2,9 @@
 
 import json
 from collections.abc import Callable, Iterable, Mapping
-from email.message import Message
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from kvgossip.client.asking.headers import Headers
 from kvgossip.client.asking.operation import Operation
 from kvgossip.client.errors import Refused, RequestError, refused
 
@@ -31,6 +31,26 @@ class Request(NamedTuple):
     must_be_from_node: bool = False
     """Whether a success counts only if it shows that a node sent it, and not a proxy's error page."""
     operation: Operation | None = None
+    session: str = ""
+    """The value of ``Kv-Session``, or empty to send none."""
+
+    def in_session(self, session: str) -> "Request":
+        """Return the request as a Python client sends it. This is several times faster than ``_replace``."""
+        method, target, body, headers, parts, is_streamed, at_once, may_repeat, _, operation, _ = self
+        fields = (
+            method,
+            target,
+            body,
+            headers,
+            parts,
+            is_streamed,
+            at_once,
+            may_repeat,
+            True,
+            operation,
+            session,
+        )
+        return tuple.__new__(Request, fields)
 
     @property
     def idempotency_key(self) -> str | None:
@@ -59,10 +79,10 @@ class Request(NamedTuple):
 
 class Reply(NamedTuple):
     status: int
-    headers: Message
+    headers: Headers
     body: bytes
     stream: Any = None
-    """What reads the body of a 200 as it comes (``asker.Stream``); ``body`` is then empty."""
+    """What reads the body of a 200 as it comes (``connection.Stream``); ``body`` is then empty."""
 
     @property
     def context(self) -> str | None:
@@ -72,13 +92,15 @@ class Reply(NamedTuple):
     def session(self) -> str | None:
         """Its token. JSON lines end with it, because a long answer knows it only then."""
         token = self.headers.get("Kv-Session")
-        last = self.body[self.body.rfind(b"\n", 0, -1) + 1 :] if token is None else b""
-        return json.loads(last)["session"] if last.startswith(b'{"session":') else token
+        if token is not None:
+            return token
+        last = self.body[self.body.rfind(b"\n", 0, -1) + 1 :]
+        return json.loads(last)["session"] if last.startswith(b'{"session":') else None
 
     @property
     def is_problem(self) -> bool:
         """Whether a node refused the request. Else a 4xx or 5xx comes from something in front of it."""
-        is_labelled = self.headers.get_content_type() == PROBLEM_TYPE  # other servers use that type, too
+        is_labelled = self.headers.media_type == PROBLEM_TYPE  # other servers use that type, too
         return is_labelled and (not self.body or b'"/problems/' in self.body)
 
     @property

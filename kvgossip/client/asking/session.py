@@ -14,15 +14,15 @@ removed only by a request that has sent it, after that request has added the tok
 import logging
 import re
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
-from kvgossip.client.asking.fail_over import Asking, Attempt, Outcome, ask, ask_briefly
+from kvgossip.client.asking.fail_over import Asking, Attempt, Outcome, ask, ask_briefly, ask_in_order
 from kvgossip.client.asking.request import Reply, Request
 from kvgossip.client.asking.turn import Turn
+from kvgossip.client.nodes.node_url import NodeUrl
 
-HEADER = "Kv-Session"
 NEW = "new"
 TOKENS_MAX = 16
 """Of more, only the latest are sent: a node takes 65 KiB of them."""
@@ -36,6 +36,8 @@ _PROBE = "/v1/kv?keys&limit=1&max-wait=0"
 
 _Tokens = dict[object, str]
 """Each token under a key of its own, so that a request removes exactly what it has sent."""
+Snapshot = tuple[str, _Tokens, _Tokens]
+"""What a request sends: the value of its header, the tokens in that, and the table that they came from."""
 
 
 @dataclass(slots=True)
@@ -71,34 +73,55 @@ class Session:
         """Continues elsewhere as ``Session(text)``. Empty before the first response."""
         return ", ".join(_distinct(self._tokens.copy()))
 
-    def ask(self, turn: Turn, request: Request, timeout_s: float) -> Asking:
-        """Send a request like ``fail_over.ask``, as part of this session."""
-        if not self._is_enabled:
-            return (yield from ask(turn, request._replace(must_be_from_node=True), timeout_s))
+    def snapshot(self) -> Snapshot:
+        """Return what a request that begins now must send."""
+        current = self._tokens
+        sent = current.copy()
+        text = ", ".join(sent.values() if len(sent) < 2 else _distinct(sent))
+        return (text or NEW) if self._is_enabled else "", sent, current
+
+    def update(self, snapshot: Snapshot, reply: Reply) -> None:
+        """Take the token of the final response to a request that has sent ``snapshot``."""
+        text, sent, _ = snapshot
+        token = reply.session if text else None
+        if token is not None and (token != text or len(sent) != 1):
+            self._replace(sent, token)
+
+    def ask(
+        self,
+        turn: Turn,
+        request: Request,
+        timeout_s: float,
+        begun: tuple[Snapshot, Sequence[NodeUrl]] | None = None,
+    ) -> Asking:
+        """Send a request like ``fail_over.ask``, as part of this session.
+
+        ``begun`` has the snapshot and the order of nodes with which the caller has made the first attempt
+        already. That attempt is yielded all the same, whatever other requests have changed since.
+        """
         has_searched = False
         while True:
-            current = self._tokens
-            sent = current.copy()
-            texts = _distinct(sent)
-            header = {HEADER: ", ".join(texts) or NEW}
-            marked = request._replace(headers={**(request.headers or {}), **header}, must_be_from_node=True)
-            reply = yield from ask(turn, marked, timeout_s)
+            snapshot, urls = begun or (self.snapshot(), None)
+            text, sent, current = snapshot
+            marked, begun = request.in_session(text), None
+            reply = yield from (
+                ask(turn, marked, timeout_s) if urls is None else ask_in_order(turn, urls, marked, timeout_s)
+            )
             if sent and reply.status == 400 and reply.problem == "bad-token":
                 # Another cluster, or another secret since. A node of 0.2.0 takes one token at a time.
+                texts = _distinct(sent)
                 self._replace(sent, texts[-1] if len(texts) > 1 else "")
             elif sent and reply.is_behind:
                 if self._tokens is not current:
                     continue  # another request has started a new session meanwhile
-                if not has_searched and (yield from _find_current_node(turn, header, timeout_s)):
+                if not has_searched and (yield from _find_current_node(turn, text, timeout_s)):
                     has_searched = True
                 elif self._is_strict:
                     return reply
                 else:
                     self._give_up(current)
             else:
-                token = reply.session
-                if token is not None and (len(sent) != 1 or token != texts[0]):
-                    self._replace(sent, token)
+                self.update(snapshot, reply)
                 return reply
 
     def give_up(self) -> None:
@@ -108,7 +131,8 @@ class Session:
     def _replace(self, sent: _Tokens, token: str) -> None:
         """``token`` includes all of ``sent``. Other requests may have added more meanwhile."""
         if token:
-            self._losses.tokens.discard(token)
+            if self._losses.tokens:
+                self._losses.tokens.discard(token)
             self._tokens[object()] = token
         for key in sent:
             self._tokens.pop(key, None)
@@ -134,13 +158,11 @@ def _distinct(tokens: _Tokens) -> list[str]:
     return list(dict.fromkeys(tokens.values()))[-TOKENS_MAX:]
 
 
-def _find_current_node(
-    turn: Turn, header: dict[str, str], timeout_s: float
-) -> Generator[Attempt, Outcome, bool]:
+def _find_current_node(turn: Turn, session: str, timeout_s: float) -> Generator[Attempt, Outcome, bool]:
     """Make a node that has all of a session the first one. False if no other node that answers has."""
     for url in turn.order()[1:]:
         if not turn.is_avoided(url):
-            probe = Request("GET", _PROBE, headers=header, must_be_from_node=True)
+            probe = Request("GET", _PROBE).in_session(session)
             outcome = yield from ask_briefly(turn, url, probe, timeout_s)
             if isinstance(outcome, Reply) and outcome.status in (200, 403):  # 403: it may not list, so try it
                 turn.begin_with(url)

@@ -3,12 +3,15 @@
 Every command imports this module when it starts, so it must stay free of heavy imports.
 """
 
+import re
 from collections.abc import Mapping
 from typing import TypeAlias
 from urllib.parse import quote
 
 FLAG = object()
 """Stands for a query parameter that is sent without a value."""
+_UNESCAPED = re.compile(r"[A-Za-z0-9_.~/:@-]+")
+"""A key that is sent as it is. A node serves those on its fast path."""
 
 
 class RawText(bytes):
@@ -23,9 +26,12 @@ Text: TypeAlias = str | RawText
 
 def target_of(kind: str, key: Text, parameters: Mapping[str, object] | None = None) -> str:
     """Return the target of a key, a set or a map. Raises ``TypeError`` or ``ValueError`` for a bad key."""
-    if not isinstance(key, RawText) and not key_text(key):
+    if type(key) is str and _UNESCAPED.fullmatch(key):
+        path = f"/v1/{kind}/{key}"
+    elif isinstance(key, RawText) or key_text(key):
+        path = f"/v1/{kind}/{quote(key, safe='/:@')}"
+    else:
         raise ValueError("a key must not be empty")
-    path = f"/v1/{kind}/{quote(key, safe='/')}"
     query = query_of(parameters) if parameters else ""
     return f"{path}?{query}" if query else path
 

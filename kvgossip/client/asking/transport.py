@@ -13,21 +13,27 @@ id before it tries again. That has three effects:
 
 import os
 import select
+import socket
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from io import BufferedReader, RawIOBase
 from math import inf
-from socket import SHUT_RDWR, socket
-from ssl import SSLWantReadError, SSLWantWriteError
-from typing import Any
+from ssl import SSLContext, SSLWantReadError, SSLWantWriteError
+from types import BuiltinFunctionType
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+RECEIVE_BYTES = 64 << 10
+"""More than a TLS record, so that OpenSSL never keeps decrypted bytes, which a wait would not notice."""
+_WOULD_BLOCK = (BlockingIOError, SSLWantReadError, SSLWantWriteError)
+_INHERITED = "the connection belongs to the parent process"
 
 
 class Transport:
-    """The part of a socket's interface that ``http.client`` uses."""
+    """Sends and receives bytes. Its calls raise ``OSError``."""
 
-    def __init__(self, connected: socket, timeout_s: float) -> None:
+    def __init__(self, connected: socket.socket, timeout_s: float) -> None:
         connected.setblocking(False)  # eventlet's TLS sockets ignore settimeout(0)
         self.timeout_s = timeout_s
         """How long a call waits for progress before it raises ``TimeoutError``."""
@@ -36,6 +42,12 @@ class Transport:
         self._socket = connected
         self._pid = os.getpid()
         self._lock = threading.Lock()
+        self._poll = getattr(select, "poll", None)
+        self._readable = None
+        """A reusable poll object, unless it would be gevent's, which cannot check without waiting."""
+        if isinstance(self._poll, BuiltinFunctionType):
+            self._readable = select.poll()
+            self._readable.register(connected.fileno(), select.POLLIN)
 
     @property
     def is_inherited(self) -> bool:
@@ -44,50 +56,69 @@ class Transport:
 
     def is_idle(self) -> bool:
         """False if the other side has closed the connection, or has sent something unasked."""
+        if self._readable is not None and not self._readable.poll(0):
+            return True
         if self.is_inherited:
             return False
         try:
             self._socket.recv(1)
-        except (BlockingIOError, SSLWantReadError):
+        except (BlockingIOError, SSLWantReadError):  # TLS may have received a message of its own
             return True
         except OSError:
             pass
         return False
 
-    def sendall(self, data: bytes) -> None:
-        left = memoryview(data)
-        while left:
-            sent = self._call(self._socket.send, left, is_send=True)
+    def send(self, data: bytes) -> None:
+        """Send all of ``data``, in one system call if the socket has room for it."""
+        left: bytes | memoryview = data
+        while (sent := self._call(self._socket.send, left, is_send=True)) < len(left):
             if not sent:  # gevent's way to say that TLS would block
                 self._wait(is_send=True)
-            left = left[sent:]
+            left = memoryview(left)[sent:]
 
-    def recv_into(self, buffer: Any) -> int:
-        return self._call(self._socket.recv_into, buffer, is_send=False)
+    def receive(self) -> bytes:
+        """Return the next bytes, or none if the other side has closed the connection."""
+        return self._call(self._socket.recv, RECEIVE_BYTES, is_send=False)
 
-    def makefile(self, mode: str) -> BufferedReader:
-        return BufferedReader(_Reader(self))
+    def round_trip(self, request: bytes) -> bytes:
+        """Like ``send`` and then ``receive``, but cheaper. No other thread may use the transport meanwhile.
 
-    def fileno(self) -> int:
-        return self._socket.fileno()
-
-    def close(self) -> None:
-        """Do nothing: ``http.client`` calls it before the body of a last response has been read."""
+        It waits before it reads, because a read right after a request would only fail.
+        """
+        connected, readable = self._socket, self._readable
+        if self._pid != os.getpid():
+            raise ConnectionAbortedError(_INHERITED)
+        try:
+            sent = connected.send(request)
+        except _WOULD_BLOCK:
+            sent = 0
+        if sent < len(request):
+            self.send(request[sent:])
+        if readable is None or getattr(select, "poll", None) is not self._poll:
+            self._wait(is_send=False)
+        elif not readable.poll((self.timeout_s if self.deadline_s == inf else self._wait_s()) * 1_000):
+            raise TimeoutError
+        if self._pid == os.getpid():
+            try:
+                return connected.recv(RECEIVE_BYTES)
+            except _WOULD_BLOCK:  # TLS has received only a part of a record, or a message of its own
+                pass
+        return self.receive()
 
     def shut_down(self) -> None:
         """End the connection, and wake the threads that wait for it."""
         if not self.is_inherited:
             with suppress(OSError):
-                self._socket.shutdown(SHUT_RDWR)
+                self._socket.shutdown(socket.SHUT_RDWR)
 
-    def disconnect(self) -> None:
+    def close(self) -> None:
         self.shut_down()
         self._socket.close()
 
-    def _call(self, operation: Callable[[Any], int], data: Any, *, is_send: bool) -> int:
+    def _call(self, operation: Callable[[Any], T], data: Any, *, is_send: bool) -> T:
         while True:
             if self.is_inherited:
-                raise ConnectionAbortedError("the connection belongs to the parent process")
+                raise ConnectionAbortedError(_INHERITED)
             with self._lock:
                 try:
                     return operation(data)
@@ -102,23 +133,32 @@ class Transport:
             self._wait(is_send=needs_room)
 
     def _wait(self, *, is_send: bool) -> None:
-        descriptor = self.fileno()
+        descriptor = self._socket.fileno()
         if descriptor < 0:
             raise ConnectionAbortedError
-        left_s = min(self.timeout_s, self.deadline_s - time.monotonic())
-        if left_s < 0 or not wait_for_socket(descriptor, left_s, is_send=is_send):
+        if not wait_for_socket(descriptor, self._wait_s(), is_send=is_send):
             raise TimeoutError
 
+    def _wait_s(self) -> float:
+        """How long the next wait may take. Raises ``TimeoutError`` after the deadline."""
+        left_s = self.deadline_s - time.monotonic()
+        if left_s < 0:
+            raise TimeoutError
+        return min(self.timeout_s, left_s)
 
-class _Reader(RawIOBase):
-    def __init__(self, transport: Transport) -> None:
-        self._transport = transport
 
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        return self._transport.recv_into(buffer)
+def connect(host: str, port: int, context: SSLContext | None, timeout_s: float) -> Transport:
+    """Open a connection, with TLS if there is a ``context``. Raises ``OSError`` or ``UnicodeError``."""
+    connected = socket.create_connection((host, port), timeout_s)
+    try:
+        with suppress(OSError):  # not every platform has the option
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if context is not None:
+            connected = context.wrap_socket(connected, server_hostname=host)
+        return Transport(connected, timeout_s)
+    except BaseException:
+        connected.close()
+        raise
 
 
 def wait_for_socket(descriptor: int, timeout_s: float, *, is_send: bool = False) -> bool:

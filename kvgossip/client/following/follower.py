@@ -17,7 +17,8 @@ from math import inf
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
-from kvgossip.client.asking.asker import Asker, Stream
+from kvgossip.client.asking.asker import Asker
+from kvgossip.client.asking.connection import Stream
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.following.live_copy import LiveCopy
 from kvgossip.client.following.reconnecting import Connected, Interrupted, Reconnecting

@@ -5,7 +5,6 @@ import ssl
 import sys
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
-from http.client import HTTPSConnection
 from http.server import BaseHTTPRequestHandler
 from io import StringIO
 from pathlib import Path
@@ -257,7 +256,7 @@ def test_a_node_that_closes_the_connection_under_tls_is_not_said_to_lack_it(
         error.reason = "UNEXPECTED_EOF_WHILE_READING"  # as OpenSSL sets it
         raise error
 
-    monkeypatch.setattr(HTTPSConnection, "request", fail)
+    monkeypatch.setattr(ssl.SSLSocket, "send", fail)
     with server(said(200), context_of(authority.issue_cert("127.0.0.1"))) as node:
         url = node.url.replace("http:", "https:")
         assert main(["set", "a", "b", "--url", url, "--ca-file", str(ca_file)]) == ExitCode.UNREACHABLE

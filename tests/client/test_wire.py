@@ -1,0 +1,152 @@
+"""The bytes that the clients send, and what they make of servers that break the rules of HTTP."""
+
+from enum import Enum
+from threading import Event
+
+import pytest
+
+from kvgossip import Client, NotReached
+from kvgossip.api.port.heads import Heads
+from kvgossip.api.port.reader import Reader
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.client import calls
+from kvgossip.client.asking.connection import Connection
+from kvgossip.client.asking.request import Request
+from kvgossip.client.asking.request_encoder import RequestEncoder
+from kvgossip.client.asking.transport import Transport
+from kvgossip.client.settings import find_nodes
+from tests.cli.test_several_nodes import hang_up, server, url_of
+from tests.client.conftest import TIMEOUT_S
+
+NODE = b"HTTP/1.1 200 OK\r\nKv-Session: s\r\nContent-Type: text/plain\r\n"
+
+
+def encoder_for(url):
+    turn, access = find_nodes(url, "", None)
+    return RequestEncoder(turn.first, access)
+
+
+def test_equal_requests_are_equal_bytes_in_one_write_and_take_the_fast_path(served, monkeypatch):
+    sent, round_trip = [], Transport.round_trip
+    monkeypatch.setattr(
+        Transport, "round_trip", lambda self, data: sent.append(data) or round_trip(self, data)
+    )
+    key = "cache/:1:ada@example.com"
+    with Client(url_of(served), token="sesame") as kv:
+        kv.set(key, "value")
+        assert kv.get(key) == kv.get(key) == "value"
+    assert sent[1] == sent[2]
+    for data, body in zip(sent, [b"value", b"", b""], strict=True):
+        reader = Reader(Heads())
+        reader.receive(data)
+        request = reader.next(None)
+        assert (request.key[1:], request.body) == (key.encode(), body)
+        assert request.head.plain.session
+
+
+def test_the_responses_of_a_node_need_no_incremental_parser(served, monkeypatch):
+    monkeypatch.delattr(Connection, "_read")
+    with Client(url_of(served)) as kv:
+        assert kv.get("usual") is None
+        assert [kv.set("usual", 1).is_new, kv.set("usual", 2).is_new, kv.get("usual")] == [True, False, 2]
+
+
+@pytest.mark.parametrize("options", [{}, {"ttl": 5}, {"ttl": 0.5, "content_type": "a/b", "repeat": True}])
+def test_a_plain_put_is_the_request_that_its_operation_describes(options):
+    request = calls.put("a b", 1, **options).request
+    assert request == calls.request_of(request.operation, may_repeat="repeat" in options)
+
+
+@pytest.mark.parametrize(
+    ("url", "host"),
+    [
+        ("http://example.com", b"example.com"),
+        ("https://example.com", b"example.com"),
+        ("http://example.com:443", b"example.com:443"),
+        ("http://bücher.example:1", b"xn--bcher-kva.example:1"),
+        ("http://[fe80::1%eth0]:1", b"[fe80::1]:1"),
+    ],
+)
+def test_the_host_header_is_what_a_proxy_expects(url, host):
+    assert b"\r\nHost: %b\r\n" % host in encoder_for(url).encode(Request("GET", "/"), None)
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        Request("GET", "/a b"),
+        Request("GET", "/a\r\n"),
+        Request("GET", "/", session="a\nb"),
+        *(Request("GET", "/", headers={"If-Match": text}) for text in ("a\r", "a\nb", "\0", b"\r\n")),
+    ],
+)
+def test_nothing_can_add_a_line_to_a_request(request_):
+    encoder = encoder_for("http://n:1")
+    for _ in range(2):
+        with pytest.raises(ValueError, match="illegal"):
+            encoder.encode(request_, None)
+
+
+def test_a_content_type_may_be_bytes_or_a_member_of_an_enum(kv):
+    for content_type in (b"image/png", Enum("Type", {"PNG": "image/png"}, type=str).PNG):
+        kv.set("wire/typed", b"", type="a/b")
+        kv.set("wire/typed", b"", type=content_type)
+        assert kv.get_entry("wire/typed").type == "image/png"
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        (b"", "closed the connection without a response"),
+        (b"-ERR unknown command\r\n", "does not speak HTTP"),
+        (NODE + b"Content-Length: -1\r\n\r\nab", "does not speak HTTP"),
+        (NODE, "the connection broke"),
+        (NODE + b"Content-Length: 3\r\n\r\nab", "the connection broke"),
+        (NODE + b"Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n", "the connection broke"),
+    ],
+)
+def test_an_invalid_response_is_no_value(connect, data, message):
+    def answer(to):
+        to.wfile.write(data)
+        hang_up(to)
+
+    with server(answer) as other, pytest.raises(NotReached, match=message):
+        connect(other.url).get("a")
+
+
+def test_bytes_after_a_response_do_not_answer_the_next_request(connect):
+    data = NODE + b"Content-Length: 3\r\n\r\n"
+    with server(lambda to: to.wfile.write(data + b"one" + data + b"two")) as other:
+        kv = connect(other.url)
+        assert [kv.get("a"), kv.get("a")] == ["one", "one"]
+
+
+def test_bytes_that_arrive_on_an_idle_connection_do_not_answer_the_next_request():
+    data, has_read = NODE + b"Content-Length: 3\r\n\r\n", Event()
+
+    def answer(to):
+        to.wfile.write(data + b"one")
+        if len(to.server.asked) == 1 and has_read.wait(TIMEOUT_S):
+            to.wfile.write(data + b"two")
+
+    with server(answer) as other, Client(other.url) as kv:
+        assert kv.get("a") == "one"
+        has_read.set()
+        ((connection,),) = kv._asker._idle.values()
+        connection._transport._wait(is_send=False)
+        assert kv.get("a") == "one"
+
+
+def test_a_stream_that_ends_between_two_chunks_is_not_complete(capfd):
+    def answer(to):
+        line = b'{"line": 1, "status": 204}\n'
+        while to.rfile.readline() not in (b"0\r\n", b""):
+            pass
+        to.rfile.readline()
+        to.wfile.write(NODE + b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" % (len(line), line))
+        hang_up(to)
+
+    with server(answer) as other:
+        assert main(["batch", __file__, "--url", other.url]) == ExitCode.UNREACHABLE
+    assert "the connection broke" in capfd.readouterr().err
