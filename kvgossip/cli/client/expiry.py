@@ -1,6 +1,5 @@
 """The time by which a node lets values expire, and how long a value has left there."""
 
-from email.utils import parsedate_to_datetime
 from time import time
 
 from kvgossip.cli.client.client import Client
@@ -12,6 +11,8 @@ def wall_ms(client: Client) -> int:
 
     The node tells it in whole seconds. If the clock of this machine agrees with it, that one is finer.
     """
+    from email.utils import parsedate_to_datetime  # slow to import, and few writes need it
+
     headers = client.request("GET", "/livez").headers
     second_ms = int(parsedate_to_datetime(headers["Date"]).timestamp()) * 1_000
     node_ms = min(max(int(time() * 1_000), second_ms), second_ms + 999)
