@@ -45,6 +45,7 @@ from kvgossip.node.writing.changes import Change, Drop, Write
 from kvgossip.node.writing.local_writes import keys_read_by, stage_change, stage_write
 from kvgossip.node.writing.merge_job import RumorOrigin
 from kvgossip.node.writing.rows import RowError, Rows
+from kvgossip.node.writing.staging import NOTHING_AHEAD, Ahead
 from kvgossip.node.writing.transaction import StagedStore, Transaction
 from kvgossip.store.base import Batch, Store
 
@@ -116,7 +117,8 @@ class Replica:
         if refused is not None:
             self._journal.add(Done(ticket, Outcomes.refused(refused, len(writes))))
             return ticket
-        return self._answer_writes(ticket, self._stage_writes(writes, self._clock.corrected(now)), now)
+        ahead = self._staging.read_ahead(keys_read_by(writes))
+        return self._answer_writes(ticket, self._stage_writes(writes, ahead, self._clock.corrected(now)), now)
 
     def transact(self, body: Callable[[Transaction], None], now: Now) -> Ticket:
         """Call ``body``, which may read and write. ``Done`` carries ``Outcomes`` once all that is durable.
@@ -131,7 +133,8 @@ class Replica:
             if refusal is not None:
                 return [refusal] * len(writes)
             staged.note(writes)
-            return self._stage_writes(writes, corrected)
+            ahead = staging.read_ahead(keys_read_by(writes)) if len(writes) > 1 else NOTHING_AHEAD
+            return self._stage_writes(writes, ahead, corrected)
 
         if refused is None:
             transaction = Transaction(Rows(staged), stage, lambda: staging.clock, corrected.wall_ms)
@@ -591,8 +594,7 @@ class Replica:
         self._next_ticket += 1
         return Ticket(self._next_ticket - 1)
 
-    def _stage_writes(self, writes: Sequence[Change], corrected: Now) -> list[Outcome]:
-        ahead = self._staging.read_ahead(keys_read_by(writes))
+    def _stage_writes(self, writes: Sequence[Change], ahead: Ahead, corrected: Now) -> list[Outcome]:
         seed = self._staging.seed
         lack_of_room = self._admission.refusal_of_values()
         outcomes: list[Outcome] = []

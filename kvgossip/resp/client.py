@@ -98,11 +98,15 @@ class Port:
     service: Service
     commands: Commands
     subscribers_max: int
+    zone: bytes
+    """The setting ``availability-zone``, by which some clients choose a nearby server."""
     clients: dict["Client", None] = field(default_factory=dict)
     subscriber_count: int = 0
     notified: bytes = b"AKE"
     """The setting ``notify-keyspace-events``."""
     last_id: int = 0
+    expired_count: int = 0
+    """Keys that a command has deleted by giving them an expiry time in the past."""
 
 
 @dataclass(slots=True)

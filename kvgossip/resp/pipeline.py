@@ -15,6 +15,7 @@ from kvgossip.resp.parser import NOAUTH, Parser, ProtocolError
 from kvgossip.resp.replies import (
     ENCODED_TOGETHER,
     CommandError,
+    Encoded,
     Members,
     Pushes,
     Reply,
@@ -34,6 +35,7 @@ ATOMIC_COST = 10_000
 """A command is not interrupted before it has cost this much: a write of 1,000 keys."""
 RUN_REPLY_BYTES = 256 << 10
 
+_SIMPLE = (Encoded, bytes, int, type(None))
 _AGGREGATES = (list, dict, Members)
 _PARTLY = "the command was only partly applied"
 _BEFORE_AUTH = frozenset({"auth", "hello", "quit", "reset"})
@@ -200,7 +202,12 @@ class Pipeline:
             if command.mode is not Mode.PLAIN and not client.node.is_ready:
                 check_ready(client.node)
             if steps is None:
-                steps = self._steps = as_steps(command.handler(client, *words[1:]))
+                result = command.handler(client, *words[1:])
+                if isinstance(result, _SIMPLE):
+                    self._reply(result)
+                    self._head = None
+                    return True
+                steps = self._steps = as_steps(result)
             while True:
                 try:
                     next(steps)

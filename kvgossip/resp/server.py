@@ -45,7 +45,7 @@ class _Activity:
 
 class Connections:
     def __init__(self, node: Node) -> None:
-        self.port = Port(Service(node), COMMANDS, watches_max())
+        self.port = Port(Service(node), COMMANDS, watches_max(), node.settings.zone.encode())
         self._counts = node.measures.redis_connections
         self._idle_s = node.settings.tuning.connection_idle_ms / 1_000
         self._opened: dict[Connection, _Activity] = {}

@@ -80,6 +80,7 @@ class Watcher:
         if self.only_new:
             seen = node.replica.seen_now(target, node.now())
         self._caller = caller
+        self._shows_renewals = target.shows_renewals
         self._was_present = False
         self._follower = node.key_feed.follow(target, seen=seen, anew=anew, token=token)
         self.end = self._follower.end
@@ -143,7 +144,9 @@ class Watcher:
             if 0 < end.at_ms <= wall_ms:
                 return Event("expire", token, view, end.cut(wall_ms))
             is_dropped = end.before == end.stamp and not has_expired
-            return Event("delete", token, view, end.cut(wall_ms)) if is_dropped else None
+            if is_dropped:
+                return Event("delete", token, view, end.cut(wall_ms))
+            return Event("renew", token, view) if self._shows_renewals and not has_expired else None
         if entry is None:
             is_collection = key[0] > Kind.MV and not is_element(key)
             return None if is_collection else Event("delete", token, view)

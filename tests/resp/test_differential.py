@@ -69,7 +69,14 @@ def comparable(name, reply):
 
 
 def compare(reference, seed, count):
-    rng, queued = Random(seed), []
+    rng, queued, is_open = Random(seed), [], False
+
+    def is_nested(name):
+        """A nested MULTI aborts the transaction in Valkey and here, but not in Redis."""
+        nonlocal is_open
+        was_open, is_open = is_open, name == "multi" or (is_open and name not in ("exec", "discard"))
+        return was_open and name == "multi"
+
     with redis_port() as port:
         ours = port.connect()
         reference.pipeline("reset", "flushall")
@@ -77,6 +84,7 @@ def compare(reference, seed, count):
             client("hello", 2 + seed % 2)
         for _ in range(count):
             commands = [command for _ in range(rng.choice((1, 1, 4, 12))) for command in draw(rng)]
+            commands = [one for one in commands if not is_nested(one[0])]
             replies = zip(commands, ours.pipeline(*commands), reference.pipeline(*commands), strict=True)
             for command, got, expected in replies:
                 cases = [(command[0], got, expected)]

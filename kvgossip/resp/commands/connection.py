@@ -104,6 +104,7 @@ async def hello(client: Client, version: bytes | None = None, *words: bytes) -> 
         b"mode": b"standalone",
         b"role": b"master",
         b"modules": [],
+        **({b"availability_zone": client.port.zone} if client.port.zone else {}),
     }
 
 

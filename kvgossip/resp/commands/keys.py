@@ -62,6 +62,7 @@ def _expire(command: str, client: Client, name: bytes, time: bytes, *words: byte
     if not all(holds[option] for option in options):
         return 0
     yield from names.expire(keyspace, found.key, at_ms)
+    client.port.expired_count += at_ms <= keyspace.wall_ms
     return 1
 
 

@@ -1,5 +1,6 @@
 """Commands about the server, as far as clients and tools ask for them: INFO, CONFIG, COMMAND and the like."""
 
+import re
 import sys
 from time import time_ns
 
@@ -17,6 +18,8 @@ REDIS_VERSION = "7.2.4"
 EXACT_KEYS_MAX = 500
 """Some clients send INFO whenever they connect. So with more keys than this, it reports the last count."""
 _EVENTS = b"notify-keyspace-events"
+_ZONE = b"availability-zone"
+_SIZE = re.compile(rb"[0-9]{1,20}(?:[kmg]b?|b)?", re.IGNORECASE)
 _FIXED = {
     b"databases": b"1",
     b"save": b"",
@@ -80,6 +83,7 @@ def info(client: Client, *asked: bytes) -> Steps[Reply]:
             "total_commands_processed": measures.redis_commands.total(),
             "total_error_replies": measures.redis_errors.total(),
             "rejected_connections": measures.redis_connections["rejected"],
+            "expired_keys": client.port.expired_count,
             "evicted_keys": 0,
             "nx_writes_lost": node.nx_conflicts.lost_count,
         },
@@ -100,7 +104,12 @@ def config(client: Client, subcommand: bytes, *words: bytes) -> Reply:
     match subcommand.lower():
         case b"get" if 0 < len(words) <= len(_FIXED):
             appendonly = b"no" if client.node.settings.data_dir is None else b"yes"
-            settings = {**_FIXED, b"appendonly": appendonly, _EVENTS: client.port.notified}
+            settings = {
+                **_FIXED,
+                b"appendonly": appendonly,
+                _EVENTS: client.port.notified,
+                _ZONE: client.port.zone,
+            }
             matchers = [matcher(word.lower()) for word in words]
             return {name: value for name, value in settings.items() if any(one(name) for one in matchers)}
         case b"set" if words and len(words) % 2 == 0:
@@ -109,7 +118,8 @@ def config(client: Client, subcommand: bytes, *words: bytes) -> Reply:
         case b"get" | b"set":
             raise wrong_arity(f"config|{subcommand.lower().decode()}")
         case b"resetstat":
-            return OK  # the counters are also metrics, which must not go back
+            client.port.expired_count = 0  # the other counters are also metrics, which must not go back
+            return OK
     raise unknown_subcommand("config", subcommand)
 
 
@@ -137,8 +147,14 @@ def command_(client: Client, subcommand: bytes = b"info", *words: bytes) -> Repl
 
 def _configure(client: Client, settings: dict[bytes, bytes]) -> None:
     for name in settings:
-        if name != _EVENTS and not any(is_ignored(name) for is_ignored in _IGNORED):
+        if name not in (_EVENTS, _ZONE) and not any(is_ignored(name) for is_ignored in _IGNORED):
             raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{shown(name)}'")
+    if not _SIZE.fullmatch(settings.get(b"maxmemory", b"0")):
+        raise CommandError("ERR CONFIG SET failed: maxmemory must be a size such as 100mb, and has no effect")
+    if _ZONE in settings:
+        if not client.keyspace.caller.permit.rights.may_operate:
+            raise CommandError("NOPERM this account lacks the permission: operate")
+        client.port.zone = settings[_ZONE]
     if _EVENTS in settings:  # an application must not be able to silence the notifications of others
         may_remove = client.keyspace.caller.permit.rights.may_operate
         client.port.notified = parse_event_flags(

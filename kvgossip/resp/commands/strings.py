@@ -75,11 +75,20 @@ def getrange(client: Client, name: bytes, first: bytes, last: bytes) -> Steps[Re
 
 
 @COMMANDS.add("set", -3, Mode.WRITE)
-def set_(client: Client, name: bytes, body: bytes, *words: bytes) -> Steps[Reply]:
+def set_(client: Client, name: bytes, body: bytes, *words: bytes) -> Reply | Steps[Reply]:
     keyspace = client.keyspace
-    if not words:
-        yield from strings.put(keyspace, [strings.prepare(keyspace, name, body)])
-        return OK
+    if words:
+        return _set_with_options(keyspace, name, body, *words)
+    rest = strings.put_one(keyspace, strings.prepare(keyspace, name, body))
+    return OK if rest is None else _ok_after(rest)
+
+
+def _ok_after(steps: Steps[object]) -> Steps[Reply]:
+    yield from steps
+    return OK
+
+
+def _set_with_options(keyspace: Keyspace, name: bytes, body: bytes, *words: bytes) -> Steps[Reply]:
     options, old, is_set = _parse_options("set", words), None, True
     expires_ms = _parse_time(keyspace, "set", options.time_option, options.time)
     if options.condition or options.returns_old or options.time_option == b"keepttl":
@@ -114,12 +123,12 @@ COMMANDS.add("psetex", 4, Mode.WRITE)(partial(_set_with_ttl, "psetex", b"px"))
 
 @COMMANDS.add("setnx", 3, Mode.WRITE)
 def setnx(client: Client, name: bytes, body: bytes) -> Steps[Reply]:
-    return int((yield from set_(client, name, body, b"nx")) is not None)
+    return int((yield from _set_with_options(client.keyspace, name, body, b"nx")) is not None)
 
 
 @COMMANDS.add("getset", 3, Mode.WRITE)
 def getset(client: Client, name: bytes, body: bytes) -> Steps[Reply]:
-    return set_(client, name, body, b"get")
+    return _set_with_options(client.keyspace, name, body, b"get")
 
 
 @COMMANDS.add("mset", -3, Mode.WRITE, _PAIRS)

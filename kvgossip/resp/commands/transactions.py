@@ -46,6 +46,7 @@ def enqueue(queue: Queue, command: Command, words: list[bytes]) -> None:
 @COMMANDS.add("multi", 1, Mode.PLAIN)
 def multi(client: Client) -> Reply:
     if client.queue is not None:
+        client.queue.has_failed = True
         raise CommandError("ERR MULTI calls can not be nested")
     client.queue = Queue()
     return OK

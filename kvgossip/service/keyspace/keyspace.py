@@ -158,12 +158,17 @@ class Keyspace:
         With ``skips_changed``, a condition that does not hold is no error.
         """
         assert self._transaction is not None, "only a transaction can write"
-        caller, results = self.caller, list[Written | None]()
-        error: KvGossipError | None = None
+        caller = self.caller
         for change in changes if caller.permit.is_limited else ():
             caller.permit.demand_key(Act.WRITE, change.key)
         self.cost += WRITE_COST * len(changes)
-        for change, outcome in zip(changes, self._transaction.write(changes), strict=True):
+        outcomes = self._transaction.write(changes)
+        if len(outcomes) == 1 and isinstance(only := outcomes[0], Written):
+            self.staged.append(only)
+            return [only]
+        results: list[Written | None] = []
+        error: KvGossipError | None = None
+        for change, outcome in zip(changes, outcomes, strict=True):
             if isinstance(outcome, Written):
                 self.staged.append(outcome)
                 results.append(outcome)

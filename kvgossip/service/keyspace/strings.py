@@ -10,7 +10,7 @@ from kvgossip.node.writing.changes import Add, Write
 from kvgossip.runtime.measuring.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service import changes
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.keyspace.collections import WRITTEN_TOGETHER, delete_collections
+from kvgossip.service.keyspace.collections import delete_collections
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps, WrongTypeError
 
 
@@ -29,18 +29,22 @@ def prepare(
     return changes.put(keyspace.key_of(name, Act.WRITE), body, content_type, expires_ms)
 
 
+def put_one(keyspace: Keyspace, write: Write) -> Steps[object] | None:
+    """Store a string in place of whatever its name holds. Usually nothing is left to do, and this is None."""
+    (written,), value = keyspace.write((write,)), write.value
+    assert written is not None
+    assert value is not None
+    keyspace.cost += len(value.body) // BYTES_PER_COST
+    if value.content_type == NX_CONTENT_TYPE:
+        keyspace.note_created(write.key, written, value.expires_ms)
+    if written.created and keyspace.may_be_collection(write.key):
+        return delete_collections(keyspace, write.key[1:])
+    return None
+
+
 def put(keyspace: Keyspace, writes: Sequence[Write]) -> Steps[None]:
-    """Store strings in place of whatever their names hold."""
-    for start in range(0, len(writes), WRITTEN_TOGETHER):
-        group = writes[start : start + WRITTEN_TOGETHER]
-        for write, written in zip(group, keyspace.write(group), strict=True):
-            assert written is not None
-            assert write.value is not None
-            keyspace.cost += len(write.value.body) // BYTES_PER_COST
-            if write.value.content_type == NX_CONTENT_TYPE:
-                keyspace.note_created(write.key, written, write.value.expires_ms)
-            if written.created and keyspace.may_be_collection(write.key):
-                yield from delete_collections(keyspace, write.key[1:])
+    for write in writes:
+        yield from put_one(keyspace, write) or ()
         yield
 
 
