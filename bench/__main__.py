@@ -27,6 +27,7 @@ NAMES = (
     "page",
     "partition",
     "peers",
+    "redis",
     "report",
     "resume",
     "serf",

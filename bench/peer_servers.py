@@ -1,4 +1,4 @@
-"""Starts the servers that ``python -m bench peers`` and ``cluster`` compare.
+"""Starts the servers that ``python -m bench peers``, ``cluster`` and ``redis`` compare.
 
 All listen on loopback only, and sync every write. Nothing is installed: a server that is missing is left out,
 with a note that says where to get it.
@@ -20,7 +20,7 @@ from urllib.request import urlopen
 from bench.checkout import use_checkout
 from bench.comparison.clients import ConsulClient, KvgossipClient, RedisClient, ResponseError
 from bench.comparison.etcd_client import EtcdClient
-from bench.comparison.generator import Connect, generate
+from bench.comparison.generator import IN_FLIGHT, Connect, generate
 from bench.comparison.workload import Get, Put
 from kvgossip.cli.demo.local_cluster import NodeProcess, free_addresses
 
@@ -52,6 +52,8 @@ class Deployment:
     """How many keys one request may write."""
     restart: Callable[[], None] | None = None
     """Stops the nodes and starts them on the same data. kvgossip's nodes belong to a ``LocalCluster``."""
+    in_flight: int = IN_FLIGHT
+    """How many requests a measurement keeps in flight, over all connections."""
 
     @property
     def writable(self) -> Sequence[str]:

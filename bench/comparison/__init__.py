@@ -1,1 +1,1 @@
-"""The load generator of ``python -m bench peers`` and ``cluster``, with a client for each protocol."""
+"""The load generator of the benchmarks that compare servers, with a client for each protocol."""

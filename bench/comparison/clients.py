@@ -5,6 +5,7 @@ Each checks every response, and does little else, so that the server remains the
 
 import json
 from base64 import b64encode
+from collections import deque
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -32,20 +33,14 @@ class Client(Protocol):
     def take_output(self) -> bytes: ...
 
 
-class _OneAtATime:
-    """The state of a connection on which each request waits for the previous response."""
+class _HttpClient:
+    """Each request waits for the previous response."""
 
     streams = 1
     _request: Request
     _output = b""
     _input = b""
 
-    def take_output(self) -> bytes:
-        output, self._output = self._output, b""
-        return output
-
-
-class _HttpClient(_OneAtATime):
     def __init__(self, address: str, get_query: bytes = b"", headers: bytes | None = None) -> None:
         headers = b"Host: %b\r\n" % address.encode() if headers is None else headers
         self._headers = headers
@@ -70,6 +65,10 @@ class _HttpClient(_OneAtATime):
         if head[9:11] != b"20" or (isinstance(request, Get) and not body.startswith(request.expected)):
             raise ResponseError(request, data)
         return (request,)
+
+    def take_output(self) -> bytes:
+        output, self._output = self._output, b""
+        return output
 
     def _encode_put(self, target: bytes, body: bytes) -> bytes:
         return b"PUT %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n%b" % (target, self._headers, len(body), body)
@@ -98,31 +97,45 @@ class ConsulClient(_HttpClient):
         return self._encode_put(b"/v1/txn", json.dumps(operations).encode())
 
 
-class RedisClient(_OneAtATime):
-    def __init__(self, address: str) -> None:
-        """RESP does not name the server, so ``address`` is unused."""
+class RedisClient:
+    def __init__(self, address: str, streams: int = 1) -> None:
+        """``streams`` is the pipeline depth. RESP does not name the server, so ``address`` is unused."""
+        self.streams = streams
+        self._requests: deque[Request] = deque()
+        self._output = self._input = b""
 
     def send(self, request: Request) -> None:
-        self._request = request
+        self._requests.append(request)
         if isinstance(request, Get):
-            self._output = b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(request.key), request.key)
+            self._output += b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(request.key), request.key)
         elif isinstance(request, Put):
-            self._output = b"*3\r\n$3\r\nSET\r\n" + _encode_pair(request)
+            self._output += b"*3\r\n$3\r\nSET\r\n" + _encode_pair(request)
         else:
             pairs = b"".join(map(_encode_pair, request.puts))
-            self._output = b"*%d\r\n$4\r\nMSET\r\n%b" % (1 + 2 * len(request.puts), pairs)
+            self._output += b"*%d\r\n$4\r\nMSET\r\n%b" % (1 + 2 * len(request.puts), pairs)
 
     def receive(self, data: bytes) -> Sequence[Request]:
-        data, request = self._input + data, self._request
-        line, separator, body = data.partition(b"\r\n")
-        length = int(line[1:]) if separator and line[:1] == b"$" else -1
-        if not separator or (length >= 0 and len(body) < length + 2):
-            self._input = data
-            return ()
-        self._input = b""
-        if not (body.startswith(request.expected) if isinstance(request, Get) else line == b"+OK"):
-            raise ResponseError(request, data)
-        return (request,)
+        data, completed = self._input + data, []
+        while data:
+            line, separator, body = data.partition(b"\r\n")
+            length = int(line[1:]) if separator and line[:1] == b"$" else -1
+            if not separator or (length >= 0 and len(body) < length + 2):
+                break
+            request = self._requests.popleft()
+            if isinstance(request, Get):
+                is_right = length >= len(request.expected) and body.startswith(request.expected)
+            else:
+                is_right = line == b"+OK"
+            if not is_right:
+                raise ResponseError(request, data)
+            completed.append(request)
+            data = body if length < 0 else body[length + 2 :]
+        self._input = data
+        return completed
+
+    def take_output(self) -> bytes:
+        output, self._output = self._output, b""
+        return output
 
 
 def _is_complete(head: bytes, body: bytes) -> bool:

@@ -98,7 +98,9 @@ def measure(deployment: Deployment, load: Load, seconds: float, *, h2load: bool 
     if h2load:
         outcome = run_h2load(addresses, load, seconds)
     else:
-        outcome = generate(addresses, deployment.connect, load.requests(), seconds=seconds)
+        outcome = generate(
+            addresses, deployment.connect, load.requests(), seconds=seconds, in_flight=deployment.in_flight
+        )
     ticks = [after - before for before, after in zip(ticks_before, _cpu_ticks(), strict=True)]
     settled_s = wait_until_replicated(deployment, outcome.last_writes[-READ_BACK_KEYS:])
     wait_until_idle(deployment, window_s=0.02)

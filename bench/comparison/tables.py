@@ -1,4 +1,4 @@
-"""The tables of ``python -m bench peers`` and ``cluster``, which have one row for each server."""
+"""The tables of ``python -m bench peers``, ``cluster`` and ``redis``, which have one row for each server."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -7,6 +7,8 @@ from typing import Any
 _SERVERS = {
     "kvgossip": "kvgossip",
     "redis": "Redis {redis}, `appendfsync always`",
+    "kvgossip_pipelined": "kvgossip, pipelined",
+    "redis_pipelined": "Redis {redis}, pipelined",
     "etcd": "etcd {etcd}, gRPC",
     "etcd_h2load": "etcd {etcd}, gRPC, one key (h2load)",
     "consul": "Consul {consul}",
@@ -59,6 +61,17 @@ VIEWS: dict[str, tuple[str, dict[str, _Cell]]] = {
     ),
     "peers-cpu": ("CPU time per request", _for_each_load("cpu_us", "{:.1f} µs")),
     "peers-generator": ("CPU use of the load generator", _for_each_load("generator_share", "{:.0%}")),
+    "redis-rates": (
+        "server",
+        {
+            "hot GETs per second": partial(_rate, "get"),
+            "CPU time per GET": partial(_figure, "get_cpu_us", "{:.1f} µs"),
+            "SETs per second": partial(_rate, "set"),
+            "CPU time per SET": partial(_figure, "set_cpu_us", "{:.1f} µs"),
+            "generator load, GETs": partial(_figure, "get_generator_share", "{:.0%}"),
+            "generator load, SETs": partial(_figure, "set_generator_share", "{:.0%}"),
+        },
+    ),
     "cluster-rates": (
         "cluster",
         {

@@ -17,6 +17,7 @@ from bench.comparison.workload import Get, Load, Put, initial_value, initial_wri
 from bench.environment import Figures
 from bench.filled import VALUE_BYTES, name_of
 from bench.peer_servers import CONSUL, ETCD, H2LOAD, REDIS, Deployment, choose_servers, is_installed, running
+from bench.redis import TARGETS_MIN, compare, with_pipeline_ratios
 from kvgossip import Client as PythonClient
 from tests.api.served import memory_node, serving
 
@@ -78,6 +79,26 @@ def test_a_failure_or_a_wrong_value_is_an_error(
     client.send(request_)
     with pytest.raises(ResponseError):
         client.receive(response)
+
+
+def test_a_pipeline_is_sent_at_once_and_completes_in_order_wherever_it_is_split() -> None:
+    requests, replies = [GET, PUT, Get(b"j", b"a\r\nb")], b"$5\r\nvalue\r\n+OK\r\n$4\r\na\r\nb\r\n"
+    for split in range(len(replies)):
+        client = RedisClient("n:1", streams=3)
+        for request in requests:
+            client.send(request)
+        assert client.take_output().count(b"*") == 3
+        assert [*client.receive(replies[:split]), *client.receive(replies[split:])] == requests
+
+
+def test_the_pipelined_rate_is_compared_with_our_unpipelined_one_and_with_pipelined_redis() -> None:
+    rates = {
+        "get_per_s_kvgossip": 2.0,
+        "get_per_s_kvgossip_pipelined": 8.0,
+        "get_per_s_redis_pipelined": 16.0,
+    }
+    ratios = {"get_pipelined_to_unpipelined": 4.0, "get_pipelined_to_redis": 0.5}
+    assert with_pipeline_ratios("get", rates | {"get_to_redis_pipelined": 0.125}) == rates | ratios
 
 
 def test_reads_of_etcd_are_serializable() -> None:
@@ -184,3 +205,10 @@ def test_a_grpc_call_that_etcd_rejects_is_no_success() -> None:
         with pytest.raises(ResponseError):
             generate(etcd.addresses, etcd.connect, iter([Put(b"", b"no key")]), in_flight=1)
         assert count_successful_calls(etcd.addresses) == successes > 0
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not is_installed(REDIS), reason="needs redis-server")
+def test_the_redis_benchmark_measures_every_figure_that_has_a_target() -> None:
+    (run,) = compare(KEYS, turns=1, seconds=0.01)
+    assert all(run[key] > 0 for key in TARGETS_MIN)
