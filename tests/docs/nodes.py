@@ -12,18 +12,21 @@ from kvgossip.cli.demo.local_cluster import free_addresses
 from tests.docs.console import Shell, Step, steps
 from tests.docs.markdown import ROOT, section
 
-PORTS = ("7700", "7701", "7710", "7711", "7720", "7721", "7730", "7731")
+PORTS = ("6379", "7700", "7701", "7710", "7711", "7712", "7720", "7721", "7722", "7730", "7731")
 """The ports that the pages use."""
 
 has_curl = pytest.mark.skipif(
     not (shutil.which("curl") and shutil.which("bash")), reason="needs curl and bash"
 )
+has_redis_cli = pytest.mark.skipif(not shutil.which("redis-cli"), reason="needs redis-cli")
 
 
 def on_free_ports(text: str) -> str:
-    """``text`` with each port of the pages replaced by a free one."""
+    """``text`` with each port of the pages replaced by a free one, including the default of redis-cli."""
+    text = re.sub(r"\bredis-cli (?!-p )", "redis-cli -p 6379 ", text)
     for port, address in zip(PORTS, free_addresses(len(PORTS)), strict=True):
         text = text.replace(f"127.0.0.1:{port}", address)
+        text = text.replace(f"redis-cli -p {port} ", f"redis-cli -p {address.partition(':')[2]} ")
     return text
 
 

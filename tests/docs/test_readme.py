@@ -11,9 +11,9 @@ import pytest
 from bench.report import read_results
 from kvgossip.cli.demo.local_cluster import free_addresses
 from tests.api.served import memory_node, serving
-from tests.docs.console import fits
+from tests.docs.console import Step, fits
 from tests.docs.markdown import ROOT, read, rows, scripts, section
-from tests.docs.nodes import has_curl, run_section, shell
+from tests.docs.nodes import has_curl, has_redis_cli, on_free_ports, run_section, shell
 
 PAGE = read("README.md")
 
@@ -26,6 +26,17 @@ def test_a_node_starts_when_the_commands_are_pasted_as_a_block(tmp_path: Path) -
     settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
     with shell(tmp_path, settings) as terminal:
         assert terminal.run(block.replace("127.0.0.1:7700", api)).rstrip().endswith("\ntrue")
+
+
+@has_curl
+@has_redis_cli
+def test_redis_cli_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
+    (block,) = scripts(section(PAGE, "Use it from a Redis client"))
+    *start, write, get = on_free_ports(block).splitlines()
+    assert write.split()[:3] != get.split()[:3]
+    with shell(tmp_path, {}) as terminal:
+        assert "OK" in terminal.run("\n".join([*start, write])).splitlines()
+        terminal.perform(Step(get, ("hello",)))
 
 
 def test_the_example_request_of_each_type_succeeds() -> None:
