@@ -42,7 +42,8 @@ ENV PATH=/opt/kvgossip/bin:$PATH \
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-EXPOSE 7700 7701
+# Port 6379 is for Redis clients. It stays closed unless you set KVGOSSIP_REDIS_LISTEN=:6379.
+EXPOSE 6379 7700 7701
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["kvgossip", "status", "--local", "-o", "plain"]
 ENTRYPOINT ["kvgossip"]

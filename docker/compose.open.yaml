@@ -3,6 +3,7 @@
 #
 #   docker compose -f docker/compose.yaml -f docker/compose.open.yaml up -d
 #   curl -X PUT -d hello http://127.0.0.1:7711/v1/kv/greeting && curl http://127.0.0.1:7715/v1/kv/greeting
+#   redis-cli -p 7793 get greeting
 
 services:
   n1: &open

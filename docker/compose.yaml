@@ -6,8 +6,8 @@
 #   docker compose -f docker/compose.yaml exec n5 kvgossip get greeting
 #
 # Optional profiles: scale (extra nodes: --profile scale up -d --scale node=4), observability and chaos.
-# docs/CONTAINERS.md shows how to connect with curl, and lists the variables that this file substitutes. The nodes' own
-# settings start with KVGOSSIP_. Add compose.open.yaml to run without a secret, TLS and accounts.
+# docs/CONTAINERS.md shows how to connect with curl and redis-cli, and lists the variables that this file substitutes.
+# The nodes' own settings start with KVGOSSIP_. Add compose.open.yaml to run without a secret, TLS and accounts.
 
 x-node: &node
   image: ${IMAGE:-kvgossip}
@@ -22,6 +22,7 @@ x-node: &node
     KVGOSSIP_SEEDS: peers:7701
     # Keeps a node with an empty volume unready while the nodes that hold the data may still be starting.
     KVGOSSIP_WAIT_FOR_SEEDS: 1m
+    KVGOSSIP_REDIS_LISTEN: ":6379"
     KVGOSSIP_CLUSTER: ${CLUSTER:-kvgossip}
     KVGOSSIP_ALLOW_FAULTS: ${ALLOW_FAULTS:-false}
     KVGOSSIP_SECRET_FILE: /etc/kvgossip/secret
@@ -103,29 +104,39 @@ services:
     <<: *node
     hostname: n1
     volumes: ["n1:/data", "security:/etc/kvgossip:ro"]
-    ports: ["${PUBLISH:-127.0.0.1}:${N1_PORT:-7711}:7700"]
+    ports:
+      - "${PUBLISH:-127.0.0.1}:${N1_PORT:-7711}:7700"
+      - "${PUBLISH:-127.0.0.1}:${N1_REDIS_PORT:-7791}:6379"
   n2:
     <<: *node
     hostname: n2
     volumes: ["n2:/data", "security:/etc/kvgossip:ro"]
-    ports: ["${PUBLISH:-127.0.0.1}:${N2_PORT:-7712}:7700"]
+    ports:
+      - "${PUBLISH:-127.0.0.1}:${N2_PORT:-7712}:7700"
+      - "${PUBLISH:-127.0.0.1}:${N2_REDIS_PORT:-7792}:6379"
   n3:
     <<: *node
     hostname: n3
     volumes: ["n3:/data", "security:/etc/kvgossip:ro"]
-    ports: ["${PUBLISH:-127.0.0.1}:${N3_PORT:-7713}:7700"]
+    ports:
+      - "${PUBLISH:-127.0.0.1}:${N3_PORT:-7713}:7700"
+      - "${PUBLISH:-127.0.0.1}:${N3_REDIS_PORT:-7793}:6379"
   n4:
     <<: *node
     hostname: n4
     volumes: ["n4:/data", "security:/etc/kvgossip:ro"]
-    ports: ["${PUBLISH:-127.0.0.1}:${N4_PORT:-7714}:7700"]
+    ports:
+      - "${PUBLISH:-127.0.0.1}:${N4_PORT:-7714}:7700"
+      - "${PUBLISH:-127.0.0.1}:${N4_REDIS_PORT:-7794}:6379"
   n5:
     <<: *node
     hostname: n5
     volumes: ["n5:/data", "security:/etc/kvgossip:ro"]
-    ports: ["${PUBLISH:-127.0.0.1}:${N5_PORT:-7715}:7700"]
+    ports:
+      - "${PUBLISH:-127.0.0.1}:${N5_PORT:-7715}:7700"
+      - "${PUBLISH:-127.0.0.1}:${N5_REDIS_PORT:-7795}:6379"
 
-  # Extra nodes. Each is named after its container ID, and gets an anonymous volume and a random host port
+  # Extra nodes. Each is named after its container ID, and gets an anonymous volume and random host ports
   # (docker compose port --index 2 node 7700).
   node:
     <<: *node
@@ -135,7 +146,7 @@ services:
       # Without a named volume, a removed node never returns, so the cluster forgets it after 30 seconds.
       KVGOSSIP_TAG: kvgossip.ephemeral=true
     volumes: ["security:/etc/kvgossip:ro"]
-    ports: ["${PUBLISH:-127.0.0.1}::7700"]
+    ports: ["${PUBLISH:-127.0.0.1}::7700", "${PUBLISH:-127.0.0.1}::6379"]
 
   # Repeatedly partitions the cluster, writes to both sides, heals the partition, and checks that all nodes converge.
   # The nodes must be started with ALLOW_FAULTS=true.

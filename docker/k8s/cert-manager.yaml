@@ -42,6 +42,10 @@ spec:
     - kvgossip.kvgossip
     - kvgossip.kvgossip.svc
     - kvgossip.kvgossip.svc.cluster.local
+    - kvgossip-redis
+    - kvgossip-redis.kvgossip
+    - kvgossip-redis.kvgossip.svc
+    - kvgossip-redis.kvgossip.svc.cluster.local
     - "*.kvgossip-peers.kvgossip.svc"
     - "*.kvgossip-peers.kvgossip.svc.cluster.local"
   usages: [digital signature, server auth, client auth] # a node acts as both server and client

@@ -239,6 +239,13 @@ groups:
         annotations:
           summary: "Requests to {{ $labels.instance }} are failing with 500"
           description: "This is a bug. Please report it with the stack trace from the log."
+      - alert: KvgossipNxWritesLost
+        expr: increase(kvgossip_nx_writes_lost_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "An NX write that {{ $labels.instance }} acknowledged lost against an NX write at another node"
+          description: "Two Redis clients were both told that they had created the same key or field. The log event nx-write-lost names the first such key. If an application uses it as a lock, check for work that was done twice, and move the lock to a linearizable store such as etcd."
 
   - name: kvgossip-certificates
     rules:

@@ -539,6 +539,22 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="KvgossipRecountDiffered", alertstate="firing", severity="warning", instance="n1"}'
             value: 1
+  - name: an NX write lost at one node, and the other has counted none since long ago
+    interval: 1m
+    input_series:
+      - series: 'kvgossip_nx_writes_lost_total{instance="n1"}'
+        values: '0 0 1+0x70'
+      - series: 'kvgossip_nx_writes_lost_total{instance="n2"}'
+        values: '3+0x72'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="KvgossipNxWritesLost", alertstate="firing", severity="warning", instance="n1"}'
+            value: 1
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 70m
+        exp_samples: []
   - name: a node is overloaded
     interval: 1m
     input_series:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import promql_parser
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.api.served import memory_node, serving
+from tests.resp.port import redis_port
 
 SUFFIXES = {
     "counter": ("_total",),
@@ -37,7 +37,9 @@ class Selector(NamedTuple):
 
 def series_of_a_node() -> dict[str, set[str]]:
     """The name of every series that a node tells, with its labels."""
-    with serving(memory_node()) as served:
+    with redis_port() as port:
+        served = port.http
+        port.connect().pipeline("PING", "GET")  # one command and one error
         served.put("/v1/kv/a", b"1")
         text = served.get("/metrics").body.decode()
         deadline_s = time.monotonic() + 20

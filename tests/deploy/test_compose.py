@@ -10,3 +10,10 @@ def test_an_empty_node_waits_for_its_seeds_and_is_not_reported_unhealthy_meanwhi
     for name in ("n1", "n2", "n3", "n4", "n5", "node"):
         wait_s = timeout_s(str(at(SERVICES[name], "environment", "KVGOSSIP_WAIT_FOR_SEEDS")))
         assert 30 < wait_s < timeout_s(str(at(SERVICES[name], "healthcheck", "start_period")))
+
+
+def test_every_node_serves_the_redis_protocol_on_a_loopback_port_of_its_own() -> None:
+    published = {f"n{number}": f"${{N{number}_REDIS_PORT:-779{number}}}" for number in range(1, 6)}
+    for name, port in (published | {"node": ""}).items():
+        assert at(SERVICES[name], "environment", "KVGOSSIP_REDIS_LISTEN") == ":6379"
+        assert at(SERVICES[name], "ports", 1) == f"${{PUBLISH:-127.0.0.1}}:{port}:6379"

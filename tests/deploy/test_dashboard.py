@@ -16,6 +16,8 @@ WANTED = (
     "kvgossip_catch_up_missing_entries",
     "kvgossip_requests_total",
     "kvgossip_writes_total",
+    "kvgossip_redis_commands_total",
+    "kvgossip_redis_errors_total",
     "kvgossip_exchanges_completed_total",
     "kvgossip_peer_bytes_total",
     "kvgossip_rumors_hot",

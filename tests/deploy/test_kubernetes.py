@@ -29,6 +29,7 @@ VERSIONS = ("1.30", "1.37")
 STOP_S_MAX = 10
 """How long an orderly stop may take."""
 DNS_CACHE_S = 30
+SERVICES = ("kvgossip", "kvgossip-redis", "kvgossip-peers")
 
 
 def resources(kind: str, folder_index: int = 0) -> list[dict[str, Yaml]]:
@@ -179,17 +180,26 @@ def test_ports_are_the_defaults_of_a_node_and_have_the_same_names_everywhere() -
     ports = {str(port["name"]): port["containerPort"] for port in items(container()["ports"])}
     assert ports == {
         "http": Endpoint.parse(default.listen).port,
+        "redis": 6379,
         "peers": Endpoint.parse(default.peer_place).port,
     }
     assert Endpoint.parse(given.listen).port == ports["http"]
+    assert Endpoint.parse(str(given.redis_listen)).port == ports["redis"]
     assert Endpoint.parse(given.peer_place).port == ports["peers"]
-    for name in ("kvgossip", "kvgossip-peers"):
+    for name in SERVICES:
         for port in items(at(service(name), "ports")):
             assert port["name"] == port["targetPort"]
             assert port["port"] == ports[str(port["name"])]
     (policy,) = resources("NetworkPolicy")
-    rules = {at(rule, "ports", 0, "port"): "from" in rule for rule in items(at(policy, "spec", "ingress"))}
-    assert rules == {"http": False, "peers": True}, "clients come from anywhere, peers from peers"
+    ingress = items(at(policy, "spec", "ingress"))
+    rules = {port["port"]: "from" in rule for rule in ingress for port in items(rule["ports"])}
+    assert rules == {"http": False, "redis": False, "peers": True}, "only peers are restricted"
+
+
+def test_a_redis_client_stays_with_one_ready_pod_and_http_clients_are_spread() -> None:
+    assert at(service("kvgossip-redis"), "sessionAffinity") == "ClientIP"
+    assert "publishNotReadyAddresses" not in mapping(service("kvgossip-redis"))
+    assert "sessionAffinity" not in mapping(service("kvgossip"))
 
 
 def test_probes_ask_for_paths_that_a_node_answers() -> None:
@@ -283,11 +293,12 @@ def test_cert_manager_makes_the_same_secret_for_the_names_of_the_services() -> N
     certified = {str(name) for name in cast(list[str], at(specs["kvgossip"], "dnsNames"))}
     (namespace,) = resources("Namespace", 1)
     place = at(namespace, "metadata", "name")
-    clients, peers = "kvgossip", at(statefulset(), "spec", "serviceName")
+    *clients, peers = SERVICES
     domains = ("svc", "svc.cluster.local")
     assert certified == {
-        *(clients, f"{clients}.{place}"),
-        *(f"{clients}.{place}.{domain}" for domain in domains),
+        *clients,
+        *(f"{name}.{place}" for name in clients),
+        *(f"{name}.{place}.{domain}" for name in clients for domain in domains),
         *(f"*.{peers}.{place}.{domain}" for domain in domains),
     }
     for name in certified:
@@ -304,6 +315,7 @@ def test_a_client_accepts_the_certificate_at_the_address_that_members_shows(sour
         (names,) = (one["spec"]["dnsNames"] for one in documents if "dnsNames" in one["spec"])
     shown = Endpoint.parse(settings_of(environment()).api_address()).host
     assert accepts(shown, names)
+    assert accepts("kvgossip-redis.kvgossip.svc", names)
     assert not accepts("kvgossip-2.kvgossip-peers", [*names, "*.kvgossip-peers"]), (
         "OpenSSL wants a longer name"
     )
@@ -334,14 +346,14 @@ def accepts(host: str, names: list[str]) -> bool:
 def test_every_selector_finds_the_pods() -> None:
     labels = mapping(at(statefulset(), "spec", "template", "metadata", "labels"))
     selectors = [at(statefulset(), "spec", "selector", "matchLabels")]
-    selectors += [at(service(name), "selector") for name in ("kvgossip", "kvgossip-peers")]
+    selectors += [at(service(name), "selector") for name in SERVICES]
     selectors += [at(r, "spec", "selector", "matchLabels") for r in resources("PodDisruptionBudget")]
     selectors += [at(r, "spec", "podSelector", "matchLabels") for r in resources("NetworkPolicy")]
     selectors += [
         at(constraint, "labelSelector", "matchLabels")
         for constraint in items(at(pod_spec(), "topologySpreadConstraints"))
     ]
-    assert len(selectors) == 7
+    assert len(selectors) == 8
     for selector in selectors:
         assert mapping(selector)
         assert mapping(selector).items() <= labels.items()

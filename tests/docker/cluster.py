@@ -64,14 +64,14 @@ class Cluster:
         """The file that takes something away from ``compose.yaml``, if one does."""
         self._override = override
         self.project = f"{PROJECT_PREFIX}{number}"
-        ports = (address.rpartition(":")[2] for address in free_addresses(len(NODES)))
-        self._ports = dict(zip(NODES, map(int, ports), strict=True))
+        self._ports, self.redis_ports = _free_ports(), _free_ports()
         self.environment = {
             "COMPOSE_PROJECT_NAME": self.project,
             "IMAGE": image,
             "PEER_SUBNET": f"10.{213 + number // 250 % 40}.{number % 250}.0/24",
             "ALLOW_FAULTS": "true",
             **{f"{name.upper()}_PORT": str(port) for name, port in self._ports.items()},
+            **{f"{name.upper()}_REDIS_PORT": str(port) for name, port in self.redis_ports.items()},
         }
         if secret_file is not None:
             self.environment["SECRET_FILE"] = str(secret_file)
@@ -164,6 +164,11 @@ class Cluster:
             run("docker", "start", self.container(name))
         self.partition("heal")
         self.wait_whole()
+
+
+def _free_ports() -> dict[str, int]:
+    ports = (int(address.rpartition(":")[2]) for address in free_addresses(len(NODES)))
+    return dict(zip(NODES, ports, strict=True))
 
 
 def _has_name(api: Api, name: str, state: str) -> bool:

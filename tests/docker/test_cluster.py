@@ -1,11 +1,15 @@
 """Five containers become one cluster, in whatever order they start, and further ones join by one name."""
 
+import socket
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from tests.docker.api import TIMEOUT_S
 from tests.docker.cluster import NODES, Cluster, is_whole, wait_until, wait_value
 from tests.docker.engine import DOCKER, attempt, inspect, run
+from tests.resp.port import Client
 
 pytestmark = pytest.mark.docker
 
@@ -16,6 +20,19 @@ def test_what_is_put_on_each_node_is_read_on_all(cluster: Cluster) -> None:
     for api in cluster.apis().values():
         for name in NODES:
             wait_value(api, f"everywhere/{name}", f"from {name}")
+
+
+def test_what_a_redis_client_writes_at_one_node_is_read_at_all(cluster: Cluster) -> None:
+    def call(name: str, command: str) -> object:
+        connection = socket.create_connection(("127.0.0.1", cluster.redis_ports[name]), TIMEOUT_S)
+        with closing(Client(connection)) as client:
+            return client(command)
+
+    cluster.wait_ready()
+    assert call("n1", "SET redis/greeting hello") == "OK"
+    for name in NODES:
+        wait_value(cluster.api(name), "redis/greeting", "hello")
+        assert call(name, "GET redis/greeting") == b"hello"
 
 
 def test_all_containers_turn_healthy(cluster: Cluster) -> None:

@@ -66,7 +66,8 @@ def test_the_image_says_how_it_is_to_be_run(image: str) -> None:
         name.rpartition(".")[2] for name in config["Labels"] if name.startswith("org.opencontainers.image.")
     }
     assert labels == {"title", "description", "licenses", "version", "revision", "created"}
-    assert set(config["ExposedPorts"]) == {"7700/tcp", "7701/tcp"}
+    assert set(config["ExposedPorts"]) == {"6379/tcp", "7700/tcp", "7701/tcp"}
+    assert not any(variable.startswith("KVGOSSIP_REDIS_LISTEN=") for variable in config["Env"])
 
 
 def test_a_node_runs_without_rights_and_writes_nowhere_but_to_its_data(start: Start) -> None:

@@ -2,13 +2,18 @@
 
 import json
 import shlex
+import socket
+import ssl
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from tests.docker.api import TIMEOUT_S
 from tests.docker.cluster import Cluster, wait_until
 from tests.docker.engine import attempt, run
+from tests.resp.port import Client
 
 pytestmark = pytest.mark.docker
 
@@ -85,6 +90,15 @@ def test_nobody_gets_in_without_a_token_or_without_tls(secure: Cluster, curl: Cu
     answer = secure.api("n1").get("older")
     assert answer.status == 400
     assert b"https://" in answer.body
+
+
+def test_the_redis_port_uses_the_same_certificate_and_accounts(secure: Cluster, curl: Curl) -> None:
+    tls = ssl.create_default_context(cadata=_in(secure, "n1", "cat /etc/kvgossip/ca.pem"))
+    connection = socket.create_connection(("127.0.0.1", secure.redis_ports["n2"]), TIMEOUT_S)
+    with closing(Client(tls.wrap_socket(connection, server_hostname="127.0.0.1"))) as client:
+        assert client("GET older").startswith("NOAUTH")
+        assert client("AUTH", curl.token) == "OK"
+        assert client("GET older") == b"kept"
 
 
 def test_an_account_that_is_added_may_do_what_it_says_on_every_node(secure: Cluster, curl: Curl) -> None:

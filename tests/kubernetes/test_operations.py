@@ -4,6 +4,8 @@ The tests share one deployment, and each leaves it with five pods that have conv
 """
 
 import json
+import re
+import shlex
 import sys
 
 import pytest
@@ -26,6 +28,19 @@ def test_the_deployment_forms_one_cluster(cluster: Cluster, deployment_output: s
     assert sorted(cluster.pods()) == PODS
     cluster.kvgossip("kvgossip-0", "set --copies all greeting hello")
     assert cluster.kvgossip("kvgossip-4", "get greeting").strip() == "hello"
+
+
+def test_a_redis_client_stays_with_one_pod_and_the_others_get_its_write(cluster: Cluster) -> None:
+    def send(host: str, *lines: str) -> list[str]:
+        program = [sys.executable, "-m", "tests.kubernetes.redis_client", f"{host}.kvgossip.svc", *lines]
+        return cluster.shell(shlex.join(program)).splitlines()
+
+    written, *infos = send("kvgossip-redis", "SET over-redis hello", *["CLIENT INFO"] * 8)
+    assert written == "'OK'"
+    assert len({re.findall(r"laddr=(\S+)", info)[0] for info in infos}) == 1
+    cluster.kvgossip("kvgossip-0", GATE)
+    for pod in PODS[:2]:  # at least one of them did not take the write
+        assert send(f"{pod}.kvgossip-peers", "GET over-redis") == ["b'hello'"]
 
 
 def test_a_rolling_restart_loses_no_acknowledged_write(cluster: Cluster) -> None:

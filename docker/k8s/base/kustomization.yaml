@@ -4,6 +4,7 @@ kind: Kustomization
 resources:
   - statefulset.yaml
   - service-peers.yaml
+  - service-redis.yaml
   - service.yaml
   - poddisruptionbudget.yaml
   - networkpolicy.yaml

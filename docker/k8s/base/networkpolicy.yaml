@@ -1,4 +1,4 @@
-# Only kvgossip pods may reach the peer port. The client port is open to all; restrict it in an overlay if needed.
+# Only kvgossip pods may reach the peer port. The client ports are open to all; restrict them in an overlay if needed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -14,6 +14,8 @@ spec:
   ingress:
     - ports:
         - port: http
+          protocol: TCP
+        - port: redis
           protocol: TCP
     - from:
         - podSelector:

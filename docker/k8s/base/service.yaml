@@ -1,4 +1,4 @@
-# The Service for clients. It routes to any ready pod, since every node serves both reads and writes.
+# The Service for HTTP clients. It routes to any ready pod, since every node serves both reads and writes.
 apiVersion: v1
 kind: Service
 metadata:

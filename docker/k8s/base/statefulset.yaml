@@ -64,6 +64,8 @@ spec:
               value: kvgossip
             - name: KVGOSSIP_LISTEN
               value: ":7700"
+            - name: KVGOSSIP_REDIS_LISTEN
+              value: ":6379"
             - name: KVGOSSIP_PEER_LISTEN
               value: ":7701"
             # Advertise the pod's stable DNS name, because its IP address may change with every restart.
@@ -97,6 +99,8 @@ spec:
           ports:
             - name: http
               containerPort: 7700
+            - name: redis
+              containerPort: 6379
             - name: peers
               containerPort: 7701
           # Opening a large data directory can take minutes. The other probes start only after this one succeeds.

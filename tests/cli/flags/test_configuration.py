@@ -362,6 +362,10 @@ def test_tuning_that_a_node_could_not_work_with_ends_serve_with_2(
         "KVGOSSIP_PORT",
         "KVGOSSIP_PORT_7700_TCP",
         "KVGOSSIP_PORT_7700_TCP_ADDR",
+        "KVGOSSIP_REDIS_PORT",
+        "KVGOSSIP_REDIS_PORT_6379_TCP",
+        "KVGOSSIP_REDIS_SERVICE_HOST",
+        "KVGOSSIP_REDIS_SERVICE_PORT_REDIS",
     ],
 )
 def test_variables_that_kubernetes_sets_are_left_alone(
