@@ -73,6 +73,8 @@ class Commits:
             for ticket, result in staged.results:
                 self._journal.add(Done(ticket, _refused(result, refused)))
             dropped_jobs += staged.jobs
+            if any(row.data is None and row.source is not None for row in staged.rows.values()):
+                self._exchanges.break_off()  # the rows that its peer has found dead are still here
         for job in dropped_jobs:
             self._drop_job(job)
         self._machines.forgetting.handle_discarded()

@@ -70,3 +70,15 @@ def test_a_node_that_brings_its_own_writes_is_asked_before_another_completes_its
 def test_a_node_that_started_between_two_clusters_and_joined_one_can_be_copied() -> None:
     """The checker took it for a stranger, although it was a member with a complete copy."""
     assert run_seed(1213).violation is None
+
+
+@pytest.mark.long
+def test_a_returning_node_stays_behind_if_the_removal_of_its_deleted_values_is_not_committed() -> None:
+    """It took over its peer's clock all the same, and then handed the values out as live ones."""
+    assert run_seed(1733).violation is None
+
+
+@pytest.mark.long
+def test_a_returning_node_stays_behind_until_its_peer_has_judged_all_its_entries() -> None:
+    """A large entry changed during its transfer, so a deleted sibling in it was never judged."""
+    assert run_seed(1734).violation is None

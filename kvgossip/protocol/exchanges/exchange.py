@@ -349,7 +349,8 @@ class Exchange:
                 self._findings.take_fetched(request.message, answer, request.held, is_filtered=is_filtered)
             case Given():
                 assert isinstance(request.message, Give)
-                self._may_give_clock &= answer.refused_count == 0
+                if answer.refused_count:
+                    self._note_not_given()
                 self._findings.take_given(answer)
                 self._bury(request.message, answer.dead)
             case ClockShared():
@@ -362,6 +363,15 @@ class Exchange:
         self._flight.end(answer.sequence)
         self._advance(now_ms)
         return None
+
+    def _note_not_given(self) -> None:
+        """The peer has not merged an entry, and so has not judged it either.
+
+        With the peer's clock, a node that is behind would take over the frontier while it may still hold a
+        value that was deleted, which nobody would judge after that.
+        """
+        self._may_give_clock = False
+        self._may_take_clock &= not self._snapshot.is_behind
 
     def _bury(self, give: Give, verdicts: bytes) -> None:
         """Remove what the peer has found dead, and fetch what it holds instead."""
@@ -422,7 +432,8 @@ class Exchange:
             message, held = request
             if isinstance(message, Give):
                 message = self._withholding.filter_give(message)
-                self._may_give_clock &= not self._withholding.has_withheld
+                if self._withholding.has_withheld:
+                    self._note_not_given()
             self._flight.send(message, now_ms, held)
         if not self._flight.is_empty or self.is_over or self.phase is Phase.SHARING:
             return
