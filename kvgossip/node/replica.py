@@ -129,7 +129,7 @@ class Replica:
         staged, refused = StagedStore(self._machines.store, staging), self._admission.refusal()
 
         def stage(writes: Sequence[Change]) -> list[Outcome]:
-            refusal = refused or self._admission.refusal()
+            refusal = refused or self._admission.refusal(has_begun=True)
             if refusal is not None:
                 return [refusal] * len(writes)
             staged.note(writes)

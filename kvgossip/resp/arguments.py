@@ -9,6 +9,7 @@ from kvgossip.resp.replies import CommandError
 
 INT64_MAX = (1 << 63) - 1
 PATTERN_BYTES_MAX = 2_048
+WILDCARDS_MAX = 100
 SYNTAX = "ERR syntax error"
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 NOT_A_FLOAT = "ERR value is not a valid float"
@@ -73,6 +74,8 @@ def matcher(pattern: bytes) -> Callable[[bytes], object]:
         raise CommandError(
             f"ERR the pattern is {len(pattern)} bytes long, but the limit is {PATTERN_BYTES_MAX}"
         )
+    if pattern.count(b"*") + pattern.count(b"[") > WILDCARDS_MAX:
+        raise CommandError(f"ERR a pattern can have at most {WILDCARDS_MAX} stars and brackets")
     parts = [b""]
     for escaped, negation, members, plain in (found.groups() for found in _TOKEN.finditer(pattern)):
         if plain == b"*":

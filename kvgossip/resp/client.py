@@ -1,7 +1,7 @@
 """What commands work with: the state of one client, and what all clients of a port share."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from time import monotonic
@@ -41,6 +41,10 @@ class Command(NamedTuple):
     mode: Mode
     keys: tuple[int, int, int]
     """The positions of the first and the last key, and the step between keys."""
+
+    def keys_in(self, words: Sequence[bytes]) -> Sequence[bytes]:
+        first, last, step = self.keys
+        return words[first : last + 1 or None : step] if first else ()
 
 
 class Commands(dict[bytes, Command]):
@@ -130,7 +134,9 @@ class Client:
         self.local_address = local
         self.connected_s = self.active_s = monotonic()
         self.is_gone = False
-        self.keyspace = Keyspace(Caller(self.node, is_gone=lambda: self.is_gone))
+        self.has_hung_up = False
+        """True once the client has closed its side. It may still read, but it is not kept waiting long."""
+        self.keyspace = Keyspace(Caller(self.node, is_gone=lambda: self.is_gone or self.has_hung_up))
         self.is_anonymous = self.node.guard is not None
         """True until a client that needs an account has authenticated."""
         self.protocol = 2

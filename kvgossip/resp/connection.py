@@ -56,7 +56,6 @@ class Connection(asyncio.Protocol):
         """True if a GET that arrives now may be answered from the cache."""
         self._is_reading = True
         self._is_counted = False
-        self._has_eof = False
         self._last_words: str | None = None
         """Set once the connection is to be closed."""
         self._closing: Closing | None = None
@@ -89,10 +88,9 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """A client may close its side and still wait for the replies, as ``nc`` does."""
-        self._has_eof = True
+        self.client.has_hung_up = True
         if self._closing is not None or not self._transport.can_write_eof():
             return False
-        self.client.is_gone = self._task is not None and self.client.last_command.startswith("wait")
         self._advance()
         return True
 
@@ -158,7 +156,11 @@ class Connection(asyncio.Protocol):
     def _follow(self, step: Next) -> None:
         """Send the replies of a run, and start what the pipeline needs next."""
         self._send()
-        if self._last_words is not None or step is Next.CLOSE or (step is Next.INPUT and self._has_eof):
+        if (
+            self._last_words is not None
+            or step is Next.CLOSE
+            or (step is Next.INPUT and self.client.has_hung_up)
+        ):
             self._close()
             return
         client = self.client
@@ -207,6 +209,7 @@ class Connection(asyncio.Protocol):
 
     def _send(self) -> None:
         replies = self._pipeline.replies
+        self.progress, self._pipeline.command_count = self.progress + self._pipeline.command_count, 0
         if replies:
             self.progress += 1
             if self._closing is None and not self._transport.is_closing():
@@ -219,7 +222,7 @@ class Connection(asyncio.Protocol):
             return
         held, is_blocked = self._parser.held_bytes, self.blocked_since_s < inf
         limit = UNREAD_PIPELINE_BYTES_MAX if is_blocked else WAITING_BYTES_MAX if self.is_busy else inf
-        if (held < limit) != self._is_reading and not self._has_eof:
+        if (held < limit) != self._is_reading and not self.client.has_hung_up:
             self._is_reading = held < limit
             (self._transport.resume_reading if self._is_reading else self._transport.pause_reading)()
         held += self.client.held_bytes + (self.unsent_bytes if is_blocked else 0)
@@ -236,7 +239,7 @@ class Connection(asyncio.Protocol):
         self._owner.note_held(self, self.unsent_bytes)
         if not self._is_reading:
             self._transport.resume_reading()
-        self._closing = Closing(self._transport, linger_s=0.0 if self._has_eof else LINGER_S)
+        self._closing = Closing(self._transport, linger_s=0.0 if self.client.has_hung_up else LINGER_S)
 
     def _release(self) -> None:
         """Execute nothing more, and free what the client holds."""

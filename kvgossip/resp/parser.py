@@ -75,20 +75,21 @@ class Parser:
             self._chunk_bytes += len(data)
 
     def next(self) -> list[bytes] | None:
-        """Return the next command, or None if it is not complete. Raises ``CommandError``."""
-        while True:
-            if (self._skipped or len(self._data) - self._at < self._needed) and not self._refill():
-                return None
-            self._needed = 1
-            if not self._left:
-                if self._data[self._at] != _STAR:
-                    if words := self._read_inline():
-                        return words
-                    continue
-                self._read_count()
-            if self._left and self._read_arguments() and self._arguments is not None:
-                arguments, self._arguments, self._size = self._arguments, None, 0
-                return arguments
+        """Return the next command, or None if more input is needed. Raises ``CommandError``.
+
+        An empty list means that something else was read, such as a blank line. So a call takes bounded time.
+        """
+        if (self._skipped or len(self._data) - self._at < self._needed) and not self._refill():
+            return None
+        self._needed = 1
+        if not self._left:
+            if self._data[self._at] != _STAR:
+                return self._read_inline()
+            self._read_count()
+        if not (self._left and self._read_arguments()) or self._arguments is None:
+            return []
+        arguments, self._arguments, self._size = self._arguments, None, 0
+        return arguments
 
     def _refill(self) -> bool:
         """Drop what is to be skipped, and join chunks only once that helps, so that each is copied once."""

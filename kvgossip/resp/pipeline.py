@@ -8,6 +8,7 @@ earlier ones, and their replies wait until that commit is durable. A long comman
 from collections.abc import Coroutine
 from enum import Enum, auto
 
+from kvgossip.errors import KvGossipError
 from kvgossip.node.writing.transaction import Transaction
 from kvgossip.resp.client import Client, Command, Mode, as_steps, wrong_arity
 from kvgossip.resp.commands.transactions import NEVER_QUEUED, QUEUED, enqueue
@@ -64,6 +65,8 @@ class Pipeline:
     def __init__(self, client: Client, parser: Parser) -> None:
         self.replies: list[bytes] = []
         """The connection takes them, unless a transaction waits for its commit."""
+        self.command_count = 0
+        """The connection resets it."""
         self._client = client
         self._parser = parser
         self._keyspace = client.keyspace
@@ -158,8 +161,9 @@ class Pipeline:
         parser.is_anonymous, command = client.is_anonymous, None
         try:
             words = parser.next()
-            if words is None:
-                return False
+            if not words:
+                return words is not None
+            self.command_count += 1
             command = client.port.commands.get(words[0].lower())
             self._measures.redis_commands["unknown" if command is None else command.name] += 1
             if command is None:
@@ -169,10 +173,10 @@ class Pipeline:
             if client.is_anonymous or client.queue is not None or client.channels or client.patterns:
                 self._check_state(command)
                 if client.queue is not None and command.name not in NEVER_QUEUED:
-                    enqueue(client.queue, command, words)
+                    enqueue(self._keyspace, client.queue, command, words)
                     self._reply(QUEUED)
                     return True
-        except CommandError as error:
+        except KvGossipError as error:
             client.is_quitting = isinstance(error, ProtocolError)
             if client.queue is not None:
                 client.queue.has_failed = True

@@ -122,7 +122,7 @@ class Connections:
             one
             for one, seen in self._opened.items()
             if one.client.active_s <= latest_s and one.progress == seen.progress and one.is_idle
-            if not one.client.is_gone and one.client.notifier is None
+            if not one.client.is_gone and not one.client.subscription_count
         ]
         if idle:
             min(idle, key=lambda one: one.client.active_s).end()

@@ -461,7 +461,8 @@ class Engine:
                 replies.append(reply)
                 body(transaction)
                 count = len(transaction.outcomes)
-                if self._writes_waiting + count >= WRITES_WAITING_MAX or time.monotonic() >= until_s:
+                is_full = self._writes_waiting + count >= WRITES_WAITING_MAX or self._replica.is_overloaded
+                if is_full or time.monotonic() >= until_s:
                     return
 
         def reply_to_each(result: Result | KvGossipError) -> None:

@@ -22,6 +22,7 @@ from kvgossip.node.members.leaving import _Leave
 from kvgossip.node.members.search import SearchRecord
 from kvgossip.node.watches.watch import News, Target, Watch
 from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
+from kvgossip.wire.messages import WriteAsk
 from tests.node.hand import Hand, kv, run
 
 AWAY, OTHER = Address("away:1"), Address("n2:1")
@@ -129,7 +130,7 @@ BROKEN: dict[str, Callable[[Machines], object]] = {
     # -- clients
     "when its time is up": lambda m: put(m.copies, _wake_ms=None),
     "to hear of a write that is here": lambda m: m.copies._waiting.update(
-        {(AWAY, 1): (m.staging.committed_clock.dots(99)[0], 1 << 40)}
+        {(AWAY, 1): (WriteAsk(1, m.staging.committed_clock.dots(99)[0], 1), 1 << 40)}
     ),
     "waits for copies that are there": lambda m: put(next(iter(m.copies._questions.values())), needed=0),
     "waits for no answer": lambda m: put(next(iter(m.copies._questions.values())), needed=None, asked={}),

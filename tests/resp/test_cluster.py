@@ -1,6 +1,9 @@
 """Redis clients at several nodes, and beside HTTP clients."""
 
 import json
+import socket
+
+import pytest
 
 from tests.faults.calls import until
 from tests.resp.port import cluster, redis_port
@@ -48,8 +51,10 @@ def test_three_nodes_end_with_the_exact_totals_after_a_partition():
         for client in clients:
             assert client.pipeline("get n", "scard s", "hlen h", "hget h sum") == [b"150", 150, 151, b"300"]
         assert sum(port.node.counters()["nx_writes_lost"] for port in ports) == 2
-        assert "kvgossip_nx_writes_lost_total 2.0" in ports[0].http.get("/metrics").body.decode()
-        until(lambda: ports[0].log.getvalue().count("nx-write-lost") == 1, "it is logged once")
+        loser = max(ports, key=lambda port: port.node.nx_conflicts.lost_count)
+        metric = f"kvgossip_nx_writes_lost_total {loser.node.nx_conflicts.lost_count}.0"
+        assert metric in loser.http.get("/metrics").body.decode()
+        until(lambda: loser.log.getvalue().count("nx-write-lost") == 1, "it is logged once")
 
 
 def test_an_nx_write_that_is_replaced_in_order_is_no_conflict():
@@ -65,6 +70,7 @@ def test_an_nx_write_that_is_replaced_in_order_is_no_conflict():
         assert [port.node.counters()["nx_writes_lost"] for port in ports] == [0, 0]
 
 
+@pytest.mark.long
 def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path):
     with cluster(3, [tmp_path / "0", tmp_path / "1"]) as ports:
         client = ports[0].connect()
@@ -79,6 +85,10 @@ def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path)
         partition(ports[2], ports[1:2])
         assert client.pipeline("set a 1", "wait 1 0", "wait 2 300") == ["OK", 1, 1]
         assert client("waitaof 1 1 100") == [1, 0]
+        leaving = ports[0].connect()
+        leaving.sock.sendall(b"set b 1\r\nwait 2 0\r\n")
+        leaving.sock.shutdown(socket.SHUT_WR)
+        assert leaving.file.read() == b"+OK\r\n"  # it is not kept waiting for the missing node
         assert "--data-dir" in ports[2].connect()("waitaof 1 0 0")
 
 

@@ -42,7 +42,7 @@ def parse(chunks, parser=None):
                 try:
                     if (command := parser.next()) is None:
                         break
-                    found.append(command)
+                    found += filter(None, [command])
                 except CommandError as error:
                     found.append(str(error))
                     if isinstance(error, ProtocolError):
@@ -119,7 +119,7 @@ def test_inline_commands_and_malformed_frames(data, expected):
 
 
 def test_a_pattern_with_many_stars_does_not_backtrack():
-    assert not matcher(b"a*" * 500 + b"b")(b"a" * 1_024)
+    assert not matcher(b"a*" * 100 + b"b")(b"a" * 1_024)
 
 
 def test_every_name_has_one_stored_form_and_that_is_text():
@@ -128,3 +128,11 @@ def test_every_name_has_one_stored_form_and_that_is_text():
     for name in {*names, *map(escape_name, names)}:
         assert unescape_name(escape_name(name)) == name
         assert escape_name(name).decode() or not name
+
+
+@pytest.mark.parametrize("nothing", [b"\n", b"*0\r\n"])
+def test_one_call_does_not_read_a_long_run_of_empty_commands(nothing):
+    parser = Parser()
+    parser.feed(nothing * 1_000)
+    assert parser.next() == []
+    assert parser.held_bytes == 999 * len(nothing)

@@ -96,6 +96,7 @@ def test_an_account_reaches_only_its_keys_with_every_command(accounts):
         ]
         assert {app("randomkey") for _ in range(30)} <= {b"app/a", b"flags/a"}
         assert app("mset app/b 1 flags/b 1") == "NOPERM this account lacks the permission: write flags/b"
+        assert app.pipeline("multi", "set app/b 1", "set no 1", "exec")[-1].startswith("EXECABORT")
         assert app.pipeline("flushall", "keys *") == ["OK", [b"flags/a"]]
         app("subscribe __keyevent@0__:set")
         root.pipeline("set secret 2", "set flags/a 2")
@@ -213,3 +214,11 @@ def test_a_node_that_stops_says_so_and_closes_its_connections(port):
     assert subscriber.read().startswith("LOADING")
     port.run(port.listener.close())
     assert client.is_closed()
+
+
+def test_commands_without_replies_count_as_activity(port):
+    client = port.connect()
+    client("ping")
+    (opened,) = port.listener._connections._opened
+    client.sock.sendall(b"client reply off\r\n" + b"incr n\r\n" * 50)
+    until(lambda: opened.progress > 50, "they count")

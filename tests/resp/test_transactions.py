@@ -4,6 +4,7 @@ import threading
 
 import pytest
 
+from kvgossip.config import Tuning
 from kvgossip.errors import CommitRefusedError, StoreFullError
 from kvgossip.resp import pipeline
 from kvgossip.resp.commands import transactions
@@ -149,3 +150,31 @@ def test_a_scan_returns_each_name_once_and_survives_the_deletion_of_what_it_retu
             found += page[::step]
             client(remove, *page[::step])
         assert len(found) == len(set(found)) == count
+
+
+@pytest.mark.parametrize("command", ["del h", "set h 1", "expire h 0", "copy h g", "flushall", "set  bad"])
+def test_a_transaction_that_cannot_complete_is_aborted_before_its_first_write(port, monkeypatch, command):
+    monkeypatch.setattr(transactions, "REPLACED_MAX", 2)
+    client = port.connect()
+    client("hset h a 1 b 2 c 3")
+    assert client.pipeline("multi", "set k 1", command.split(" "), "exec")[-1].startswith("EXECABORT")
+    assert client.pipeline("multi", "hlen h", "hset h d 4", "expire h 9", "get k", "exec")[-1] == [
+        3,
+        1,
+        1,
+        None,
+    ]
+
+
+def test_expensive_reads_do_not_make_the_writes_of_a_transaction_fail(port, monkeypatch):
+    monkeypatch.setattr(transactions, "EXEC_COST_MAX", 100)
+    client = port.connect()
+    client("sadd s", *range(200))
+    read, written = client.pipeline("multi", "smembers s", "set k 1", "exec")[-1]
+    assert (read.split()[0], written) == ("ERR", "OK")
+
+
+def test_a_transaction_that_has_begun_is_not_cut_when_the_write_queue_fills():
+    with redis_port(tuning=Tuning(staged_bytes_max=4 << 20)) as port:
+        commands = [f"setrange k{n} 1000000 x" for n in range(6)]
+        assert port.connect().pipeline("multi", *commands, "exec")[-1] == [1_000_001] * 6

@@ -82,13 +82,16 @@ class Admission:
         )
         return Refused(Refusal.DISK_FULL, detail)
 
-    def refusal(self) -> Refused | None:
-        """Why a client's write is not taken now."""
+    def refusal(self, *, has_begun: bool = False) -> Refused | None:
+        """Why a client's write is not taken now.
+
+        A transaction that ``has_begun`` may stage the whole limit once more, so other clients cannot cut it.
+        """
         if self._closed_because is not None:
             return Refused(Refusal.READ_ONLY, self._closed_because)
         if not self.is_started and self._last_refused is not None:
             return self._last_refused
-        if self._staging.bytes_staged > self._staged_bytes_max:
+        if self._staging.bytes_staged > self._staged_bytes_max * (1 + has_begun):
             limit = self._staged_bytes_max
             return Refused(Refusal.OVERLOADED, f"{limit} bytes are already waiting for the disk: try again")
         return None

@@ -9,14 +9,12 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 
 from kvgossip.model.clock import NodeClock
-from kvgossip.model.ids import Key, Kind, is_element, whole_of
+from kvgossip.model.ids import Key, is_element, whole_of
 from kvgossip.node.contract.results import Outcome
 from kvgossip.node.writing.changes import Change
 from kvgossip.node.writing.rows import Rows
 from kvgossip.node.writing.staging import Staging
 from kvgossip.store.base import Row, Store
-
-_MV = int(Kind.MV)
 
 
 class Transaction:
@@ -51,17 +49,17 @@ class StagedStore:
         self.get = staging.find
         self._store = store
         self._staging = staging
-        self._collection_keys: list[Key] | None = None
-        """The staged rows of sets and maps in order, once a scan has needed them."""
+        self._sorted: dict[int, list[Key]] = {}
+        """The staged keys of each kind in order, once a scan has needed them."""
 
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
         return [*map(self._staging.find, keys)]
 
     def note(self, changes: Sequence[Change]) -> None:
-        index = self._collection_keys
-        if index is None:
-            return
-        for key in [change.key for change in changes if change.key[0] > _MV]:
+        for key in [change.key for change in changes] if self._sorted else ():
+            index = self._sorted.get(key[0])
+            if index is None:
+                continue
             for one in (key, whole_of(key)) if is_element(key) else (key,):
                 at = bisect_left(index, one)
                 if index[at : at + 1] != [one]:
@@ -75,7 +73,7 @@ class StagedStore:
         while True:
             committed = self._store.scan(start, end, rows_max=rows_max, bytes_max=bytes_max)
             until = Key(committed[-1].key + b"\0") if committed else end
-            staged = self._staged_keys(start, until)[:rows_max]
+            staged = self._staged_keys(start, until, rows_max)
             if not staged:
                 return committed
             if len(staged) == rows_max:
@@ -87,10 +85,12 @@ class StagedStore:
                 return rows[:rows_max]
             start = until
 
-    def _staged_keys(self, start: Key, end: Key) -> list[Key]:
-        if start[0] <= _MV:
-            return sorted({key for key in self._staging.staged_keys() if start <= key < end})
-        index = self._collection_keys
+    def _staged_keys(self, start: Key, end: Key, count_max: int) -> list[Key]:
+        """No scan covers more than one kind."""
+        index, kind = self._sorted.get(start[0]), start[0]
         if index is None:
-            index = self._collection_keys = sorted({k for k in self._staging.staged_keys() if k[0] > _MV})
-        return index[bisect_left(index, start) : bisect_left(index, end)]
+            index = self._sorted[kind] = sorted(
+                {key for key in self._staging.staged_keys() if key[0] == kind}
+            )
+        first = bisect_left(index, start)
+        return index[first : min(first + count_max, bisect_left(index, end))]

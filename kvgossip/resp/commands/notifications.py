@@ -12,6 +12,7 @@ from kvgossip.service.keyspace.events import KeyEvents
 COMMANDS = Commands()
 CHANNELS_MAX = 10_000
 PATTERNS_MAX = 256
+PUSHED_TOGETHER = 64
 _CHANNEL_PREFIX = b"__key"
 _ALL_CLASSES = b"g$lshzxetd"
 _CLASS_OF = {"set": b"$", "hset": b"h", "hdel": b"h", "sadd": b"s", "srem": b"s", "expired": b"x"}
@@ -35,6 +36,10 @@ async def _subscribe(command: bytes, client: Client, *names: bytes) -> Reply:
             f"ERR a connection can have at most {CHANNELS_MAX} channels and {PATTERNS_MAX} patterns, each of"
             f" at most {PATTERN_BYTES_MAX} bytes"
         )
+    matchers = {}
+    for name in names if is_pattern else ():
+        await client.node.streams.turns.take()
+        matchers[name] = matcher(name)
     starts = [literal_prefix(name) if is_pattern else name + b"\0" for name in names]
     if client.notifier is None and any(
         _CHANNEL_PREFIX.startswith(one[: len(_CHANNEL_PREFIX)]) for one in starts
@@ -43,7 +48,7 @@ async def _subscribe(command: bytes, client: Client, *names: bytes) -> Reply:
     pushes = Pushes()
     for name in names:
         if is_pattern:
-            client.patterns[name] = matcher(name)
+            client.patterns[name] = matchers[name]
         else:
             client.channels[name] = None
         pushes.append([command, name, client.subscription_count])
@@ -105,7 +110,11 @@ async def _notify(client: Client, events: KeyEvents) -> None:
         while True:
             pushes = Pushes()
             for name, event in await events.next():
+                await client.node.streams.turns.take()
                 _add_messages(client, pushes, name, event)
+                if len(pushes) >= PUSHED_TOGETHER:
+                    await client.output.push(encode(pushes, client.protocol))
+                    pushes.clear()
             if pushes:
                 await client.output.push(encode(pushes, client.protocol))
     except KvGossipError as error:

@@ -138,10 +138,9 @@ def command_(client: Client, subcommand: bytes = b"info", *words: bytes) -> Repl
         case b"getkeys" if words:
             if words[0].lower() not in commands:
                 raise CommandError("ERR Invalid command specified")
-            first, last, step = commands[words[0].lower()].keys
-            if not 0 < first < len(words):
+            if not (keys := commands[words[0].lower()].keys_in(words)):
                 raise CommandError("ERR The command has no key arguments")
-            return list(words[first : last + 1 or None : step])
+            return list(keys)
     raise unknown_subcommand("command", subcommand)
 
 

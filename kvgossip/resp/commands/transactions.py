@@ -1,7 +1,10 @@
 """MULTI, EXEC and WATCH. A transaction runs in one step and one commit of this node."""
 
+from dataclasses import dataclass, replace
 from typing import cast
 
+from kvgossip.model.rights import Act
+from kvgossip.resp.arguments import is_integer
 from kvgossip.resp.client import ALL_KEYS, NO_KEYS, Client, Command, Commands, Mode, Queue, as_steps
 from kvgossip.resp.parser import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX
 from kvgossip.resp.replies import (
@@ -16,7 +19,7 @@ from kvgossip.resp.replies import (
     status,
 )
 from kvgossip.service.keyspace import names
-from kvgossip.service.keyspace.keyspace import Steps, T
+from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, Steps, T
 
 COMMANDS = Commands()
 NEVER_QUEUED = frozenset({"multi", "exec", "discard", "watch", "quit", "reset"})
@@ -24,12 +27,15 @@ QUEUED = status("QUEUED")
 QUEUED_WORDS_MAX = 60_000
 """A transaction holds up the node while it runs. This allows 20,000 SETs, which take half a second."""
 EXEC_COST_MAX = 300_000
+REPLACED_MAX = 20_000
+_SHORT_REPLY_BYTES = 256
 WATCHED_MAX = 10_000
 _DELETES = frozenset({"del", "unlink", "getdel", "hdel", "srem", "flushdb", "flushall"})
 _TOO_LARGE = "use a pipeline without MULTI, such as pipeline(transaction=False) in redis-py"
 
 
-def enqueue(queue: Queue, command: Command, words: list[bytes]) -> None:
+def enqueue(keyspace: Keyspace, queue: Queue, command: Command, words: list[bytes]) -> None:
+    """What is rejected here aborts the whole transaction."""
     if command.mode is Mode.WAIT:
         raise CommandError("ERR Command not allowed inside a transaction")
     queue.words += len(words)
@@ -39,6 +45,9 @@ def enqueue(queue: Queue, command: Command, words: list[bytes]) -> None:
             f"ERR a transaction is limited to {QUEUED_WORDS_MAX} arguments and {COMMAND_BYTES_MAX >> 20} MiB;"
             f" {_TOO_LARGE}"
         )
+    for position, name in enumerate(command.keys_in(words)):
+        is_written = command.mode is Mode.WRITE and (command.name, position) != ("copy", 0)
+        keyspace.key_of(name, Act.WRITE if is_written else Act.READ)
     queue.size = size
     queue.commands.append((command, words))
 
@@ -89,38 +98,72 @@ def exec_(client: Client) -> Reply:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     if any(command.mode is Mode.WRITE and command.name not in _DELETES for command, _ in queue.commands):
         keyspace.check_room()  # otherwise its deletes would be stored without its values
-    cost_max = keyspace.cost + EXEC_COST_MAX
+    reads, writes = _Budget(keyspace, EXEC_COST_MAX), _Budget(keyspace, 2 * EXEC_COST_MAX)
     for name, state in watched.items():
-        if _finish(client, names.read_state(keyspace, name), cost_max).differs_from(state):
+        if reads.finish(names.read_state(keyspace, name)).differs_from(state):
             return NULL_ARRAY
+    _check_size(client, queue, reads)
     replies, size = [b"*%d\r\n" % len(queue.commands)], 0
     for command, words in queue.commands:
-        keyspace.result_bytes, keyspace.cost = size, keyspace.cost + 1
+        budget = writes if command.mode is Mode.WRITE else reads
+        keyspace.result_bytes = 0 if budget is writes else size
         try:
-            keyspace.collect(0)
-            _check_cost(client, cost_max)
-            reply = _finish(client, as_steps(command.handler(client, *words[1:])), cost_max)
-            replies.append(encode(reply, client.protocol))
+            reply = encode(budget.finish(_run(client, command, words)), client.protocol)
+            if size + len(reply) > RESULT_BYTES_MAX and len(reply) > _SHORT_REPLY_BYTES:
+                raise CommandError(f"ERR the command was executed, but its reply is too large; {_TOO_LARGE}")
         except Exception as error:
-            replies.append(encode_error(error_text(error)))
-        size += len(replies[-1])
+            reply = encode_error(error_text(error))
+        replies.append(reply)
+        size += len(reply)
     data = b"".join(replies)
     return Encoded(data, data)
 
 
-def _finish(client: Client, steps: Steps[T], cost_max: int) -> T:
-    """Run an operation without interruption."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            return cast("T", stop.value)
-        _check_cost(client, cost_max)
+@dataclass(slots=True)
+class _Budget:
+    """Reads and writes have one each, so that no read can make a later write fail."""
 
+    keyspace: Keyspace
+    left: int
 
-def _check_cost(client: Client, cost_max: int) -> None:
-    if client.keyspace.cost > cost_max:
+    def finish(self, steps: Steps[T]) -> T:
+        """Run an operation without interruption."""
+        while self.left > 0:
+            before = self.keyspace.cost
+            try:
+                next(steps)
+            except StopIteration as stop:
+                return cast("T", stop.value)
+            finally:
+                self.left -= self.keyspace.cost - before
         raise CommandError(
-            "ERR the transaction reads or writes too many elements, so this command was not completed;"
-            f" {_TOO_LARGE}"
+            f"ERR the transaction reads or writes too much to complete this command; {_TOO_LARGE}"
         )
+
+
+def _run(client: Client, command: Command, words: list[bytes]) -> Steps[Reply]:
+    client.keyspace.cost += 1
+    return (yield from as_steps(command.handler(client, *words[1:])))
+
+
+def _check_size(client: Client, queue: Queue, budget: _Budget) -> None:
+    """Abort before the first write if the transaction may delete or copy too many elements for one step."""
+    keyspace, count, budget = client.keyspace, 0, replace(budget)
+    for command, words in queue.commands:
+        if command.name.startswith("flush"):
+            count += client.node.replica.status().entry_count
+        elif command.mode is Mode.WRITE and not _keeps_elements(command, words, keyspace.wall_ms):
+            for name in command.keys_in(words):
+                count += budget.finish(names.count_elements(keyspace, name, REPLACED_MAX + 1 - count))
+        if count > REPLACED_MAX:
+            raise CommandError(
+                f"EXECABORT a transaction can delete or copy at most {REPLACED_MAX} elements; {_TOO_LARGE}"
+            )
+
+
+def _keeps_elements(command: Command, words: list[bytes], wall_ms: int) -> bool:
+    """True for a write that cannot delete or copy a whole hash or set."""
+    if "expire" in command.name and is_integer(words[2]):
+        unit_ms = 1 if command.name.startswith("p") else 1_000
+        return int(words[2]) * unit_ms > (wall_ms if command.name.endswith("at") else 0)
+    return command.name.startswith("h") or command.name in ("sadd", "srem", "persist")

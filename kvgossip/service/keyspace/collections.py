@@ -1,6 +1,7 @@
 """Reads and writes of hashes and sets. ``whole`` is the key that ``open_collection`` returns."""
 
 from collections.abc import Sequence
+from math import inf
 
 from kvgossip.model.ids import Key, Kind, element_name, elements_of, make_element, make_whole
 from kvgossip.model.rights import Act
@@ -61,9 +62,9 @@ def get_all(keyspace: Keyspace, whole: Key, *, has_values: bool = True) -> Steps
     return found
 
 
-def count(keyspace: Keyspace, whole: Key) -> Steps[int]:
+def count(keyspace: Keyspace, whole: Key, enough: float = inf) -> Steps[int]:
     scan, total = Scan(elements_of(whole)[0]), 0
-    while not scan.is_done:
+    while total < enough and not scan.is_done:
         found, dots = scan.count_step(keyspace.rows, keyspace.wall_ms)
         total += found
         keyspace.cost += 2 + min(len(dots), COUNTED_ROWS) // 2

@@ -80,7 +80,7 @@ def copy(keyspace: Keyspace, source: Found, name: bytes) -> Steps[None]:
             write = strings.prepare(keyspace, name, value.body, value.expires_ms, content_type)
             yield from strings.put(keyspace, [write])
         return
-    if (yield from collections.count(keyspace, source.key)) > COPIED_MAX:
+    if (yield from collections.count(keyspace, source.key, COPIED_MAX + 1)) > COPIED_MAX:
         detail = f"at most {COPIED_MAX} elements can be copied or renamed; copy them with HSCAN or SSCAN"
         raise OperationError(Reason.TOO_MANY_CHANGES, detail)
     whole, items = (
@@ -93,6 +93,15 @@ def copy(keyspace: Keyspace, source: Found, name: bytes) -> Steps[None]:
     yield from collections.put(keyspace, whole, items)
     if source.expires_ms:
         yield from expire(keyspace, whole, source.expires_ms)
+
+
+def count_elements(keyspace: Keyspace, name: bytes, count_max: int) -> Steps[int]:
+    """Count the elements of the hash and the set with this name, but stop soon after ``count_max``."""
+    total = 0
+    for kind in TYPES[1:]:
+        if total < count_max and (yield from keyspace.has_elements(kind, name)):
+            total += yield from collections.count(keyspace, make_whole(kind, name), count_max)
+    return total
 
 
 def read_state(keyspace: Keyspace, name: bytes) -> Steps[State]:

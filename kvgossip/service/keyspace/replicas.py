@@ -6,6 +6,7 @@ from math import inf
 from kvgossip.model.dot import Dot
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.copies import Goal
+from kvgossip.service.caller import check_ready
 from kvgossip.service.keyspace.keyspace import Keyspace
 
 FIRST_ROUND_S = 0.2
@@ -25,7 +26,7 @@ async def wait_for_replicas(
     until_s, round_s = inf if timeout_s is None else loop.time() + timeout_s, FIRST_ROUND_S
     confirmed: set[ReplicaId] = set()
     while True:
-        keyspace.caller.check()
+        check_ready(node)
         _, *others = node.replica.members(node.now())
         staying = [status for status in others if status.state != "left"]
         counted = {one.member.replica for one in staying if one.member.load.disk_free_bytes or not on_disk}
@@ -41,6 +42,7 @@ async def wait_for_replicas(
         confirmed |= have_all
         if len(confirmed) >= min(wanted, needed) or loop.time() >= until_s:
             return len(confirmed)
+        keyspace.caller.check()
         node.refresh()
         round_s = ROUND_S
         await asyncio.sleep(0.01)  # the round may have ended at once, because the members have changed
