@@ -14,9 +14,7 @@ from kvgossip.api.port import connection, head_parser
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.ids import Key
-from kvgossip.model.value import Value
 from kvgossip.node.contract.results import Refusal, Refused
-from kvgossip.runtime.engine import Reply
 from kvgossip.security.account import Account
 from kvgossip.security.guard import UnknownClientError
 from kvgossip.store.memory import MemoryStore
@@ -74,10 +72,9 @@ def send(data: bytes) -> Bring:
 
 def refused(reason: Refusal) -> Bring:
     def bring(served: Served, patch: pytest.MonkeyPatch) -> Got:
-        def refuse(key: Key, value: Value, reply: Reply, *more: object) -> None:
-            reply(Refused(reason, "refused by a test"))
-
-        patch.setattr(served.node, "begin_put", refuse)
+        refusal = Refused(reason, "refused by a test")
+        patch.setattr(served.node, "begin_put", lambda _key, _value, reply, *_: reply(refusal))
+        patch.setattr(served.node, "begin_writes", lambda _changes, reply: reply(refusal))
         return got(served.put("/v1/kv/refused", b"x"))
 
     return bring

@@ -53,6 +53,8 @@ def draw(rng):
     """A relative TTL is read back as whether there is one, and then replaced by one that can be compared."""
     is_timed = rng.random() < 0.04
     words = [rng.choice(OPERANDS.get(word, (word,))) for word in rng.choice(TIMED if is_timed else TEMPLATES)]
+    if words == ["dbsize"]:  # Redis counts an expired key until something reads it
+        return [["exists", *OPERANDS["K"]], words]
     return [words, ["ttl", words[1]], ["expireat", words[1], FAR_S, "xx"]] if is_timed else [words]
 
 
