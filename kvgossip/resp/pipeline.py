@@ -31,9 +31,9 @@ from kvgossip.service.errors import partly_applied
 from kvgossip.service.keyspace.keyspace import Steps
 
 RUN_COST = 2_000
-"""About 10 ms, or 256 writes."""
+"""A few hundred writes, or 2,000 rows that are read."""
 ATOMIC_COST = 10_000
-"""A command is not interrupted before it has cost this much: a write of 1,000 keys."""
+"""A command is not interrupted before it has cost this much, which is at least 500 small keys."""
 RUN_REPLY_BYTES = 256 << 10
 
 _SIMPLE = (Encoded, bytes, int, type(None))

@@ -7,7 +7,7 @@ from kvgossip.sim.churn import KEPT_KEYS, NODE_COUNT, Churn, key_of
 
 
 @pytest.mark.long
-@pytest.mark.timeout(2_400)  # a thousand replacements take four minutes of CPU time on a fast host
+@pytest.mark.timeout(2_400)  # a thousand replacements can exceed the default on a busy machine
 @pytest.mark.parametrize("replacements", [60, 1_000])
 def test_members_are_forgotten_tombstones_go_and_tokens_stay_short(replacements: int) -> None:
     report = Churn(seed=1).run(replacements)

@@ -25,7 +25,7 @@ COMMANDS = Commands()
 NEVER_QUEUED = frozenset({"multi", "exec", "discard", "watch", "quit", "reset"})
 QUEUED = status("QUEUED")
 QUEUED_WORDS_MAX = 60_000
-"""A transaction holds up the node while it runs. This allows 20,000 SETs, which take half a second."""
+"""A transaction holds up the node while it runs. This allows 20,000 SETs."""
 EXEC_COST_MAX = 300_000
 REPLACED_MAX = 20_000
 _SHORT_REPLY_BYTES = 256

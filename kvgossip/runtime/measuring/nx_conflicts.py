@@ -23,7 +23,7 @@ from kvgossip.store.base import RowChange
 
 NX_CONTENT_TYPE = f"{DEFAULT_CONTENT_TYPE}; nx=1"
 TRACKED_MAX = 32_768
-"""Only this many of the latest writes are tracked, which takes about 10 MB."""
+"""Only this many of the latest writes are tracked."""
 _REASON = (
     "two nodes accepted an NX write of this key, and both clients were told that it succeeded: SET NX is not"
     " a lock; further cases are only counted"

@@ -30,7 +30,7 @@ Steps = Generator[None, None, T]
 
 TYPES = (Kind.KV, Kind.MAP, Kind.SET)
 WRITE_COST = 5
-"""Reading a row costs 1, which is about 5 microseconds."""
+"""Reading a row costs 1."""
 BYTES_PER_COST = 4 << 10
 RESULT_BYTES_MAX = 64 << 20
 """How much one operation may collect, counting ``ITEM_BYTES`` for each item beside its value."""
