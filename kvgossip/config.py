@@ -54,6 +54,8 @@ GATEWAYS_SINCE = 6
 PACING_SINCE = 6
 """A node that announces this or more limits its anti-entropy responses to the requested size, and observes
 the bandwidth limit of its peers."""
+HISTORY_SINCE = 6
+"""A node with at least this feature level stores history records, policies and purge markers."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12
@@ -506,6 +508,15 @@ class Tuning:
 
     Lower it so that peers see fresher load figures and learn of a full disk sooner, at the cost of more
     messages.
+    """
+
+    # History
+
+    history_walk_interval_ms: int = 3_600_000
+    """The interval at which a node checks all history records against their limits. Writes normally keep
+    these limits themselves, so this only catches what a restart or an overload has left undone.
+
+    Lower it to free that space sooner, at the cost of reading the whole history more often.
     """
 
     # Clients

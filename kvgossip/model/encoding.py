@@ -127,6 +127,9 @@ _PLAIN_DECODERS: dict[int, Callable[[bytes], Plain]] = {
     Kind.SET.value: decode_mv,
     Kind.MAP.value: decode_mv,
     Kind.RECEIPT.value: decode_kv,
+    Kind.RECORD.value: decode_kv,
+    Kind.POLICY.value: decode_kv,
+    Kind.PURGE.value: decode_kv,
 }
 """What decodes a plain entry of each kind, by the first byte of the key."""
 

@@ -39,11 +39,19 @@ class Kind(IntEnum):
     MAP = 4
     RECEIPT = 5
     """That an ``add`` was done: for clients that repeat it (``model/tallies/receipt.py``)."""
+    RECORD = 6
+    POLICY = 7
+    PURGE = 8
+    """The rows of the history (``model/history/``). Each name starts with a key or prefix and its kind."""
 
 
 COLLECTIONS = (Kind.SET, Kind.MAP)
 OF_CLIENTS = (Kind.KV, Kind.MV, *COLLECTIONS)
 """Kinds that clients name."""
+RECORD_SUFFIX_BYTES = 26
+"""What follows the key in the name of a history record."""
+ROW_KEY_BYTES_MAX = 2 + KEY_BYTES_MAX + RECORD_SUFFIX_BYTES
+_FIRST_OF_HISTORY = int(Kind.RECORD)
 _FIRST_COLLECTION, _LAST_COLLECTION = int(Kind.SET), int(Kind.MAP)
 _BORDER = 0
 """The byte between the name of a set or map and the element."""
@@ -120,6 +128,8 @@ def check_key(raw: bytes) -> Key:
     """``raw``, which came from a peer or a disk, as a key. Raises ``EncodingError`` if it is not one."""
     if not raw or raw[0] not in _KINDS:
         raise EncodingError(f"not a key of a known kind: {raw[:16]!r}")
+    if raw[0] >= _FIRST_OF_HISTORY:
+        return _check_history_key(raw)
     if len(raw) > 1 and raw[1] == _BORDER and _FIRST_COLLECTION <= raw[0] <= _LAST_COLLECTION:
         raise EncodingError("an element of a set or map without a name")
     if 1 < len(raw) <= KEY_BYTES_MAX and raw.isascii():  # nearly always
@@ -128,6 +138,24 @@ def check_key(raw: bytes) -> Key:
         make_key(_KINDS[raw[0]], raw[1:])
     except (KeyNameError, LimitError) as error:
         raise EncodingError(str(error)) from None
+    return Key(raw)
+
+
+def is_history(key: Key) -> bool:
+    """True for the row of a record, a policy or a purge marker."""
+    return key[0] >= _FIRST_OF_HISTORY
+
+
+def _check_history_key(raw: bytes) -> Key:
+    subject = raw[1:]
+    if raw[0] == Kind.RECORD:
+        subject, suffix = subject[:-RECORD_SUFFIX_BYTES], subject[-RECORD_SUFFIX_BYTES:]
+        if not subject or suffix[0] != 0xFF or suffix[1] == 0xFF or suffix[-1] > 2:
+            raise EncodingError("not the key of a history record")
+    if not subject or subject[0] not in (Kind.KV, Kind.MV):
+        raise EncodingError("a history row of a kind of key that has no history")
+    if len(subject) > 1 or raw[0] != Kind.POLICY:
+        check_key(subject)
     return Key(raw)
 
 

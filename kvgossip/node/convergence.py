@@ -41,6 +41,7 @@ class ConvergenceChecks:
         self._checks = RootChecks(outbox)
         self.tickets: dict[int, Ticket] = {}
         """Of the checks under way, by their sequence numbers."""
+        self._equal_ms: dict[ReplicaId, int] = {}
 
     def begin(self, ticket: Ticket, now_ms: int) -> None:
         """Ask every member that has not left."""
@@ -55,6 +56,17 @@ class ConvergenceChecks:
 
     def handle_answer(self, sender: Address, answer: RootAnswer) -> None:
         self._checks.handle_answer(sender, answer)
+
+    def note_equal(self, peer: Address, at_ms: int) -> None:
+        """This node has all that ``peer`` had at ``at_ms``."""
+        replica, table = self._replica_at(peer), self._membership.table
+        if replica is not None:
+            self._equal_ms[replica] = at_ms
+        if len(self._equal_ms) > len(table.peers):
+            self._equal_ms = {one: ms for one, ms in self._equal_ms.items() if one in table.peers}
+
+    def synchronized_since(self, since_ms: int) -> set[ReplicaId]:
+        return {replica for replica, at_ms in self._equal_ms.items() if at_ms > since_ms}
 
     def end(self, now_ms: int) -> None:
         """End checks that all have answered, or whose time is up. This node's own root is read then."""

@@ -22,6 +22,9 @@ from kvgossip.node.forgetting.resets import Resets
 from kvgossip.node.forgetting.retirement import Retirement
 from kvgossip.node.frontiers import Frontiers
 from kvgossip.node.full_disks import is_full
+from kvgossip.node.history.cleanup import Cleanup
+from kvgossip.node.history.policy_table import PolicyTable
+from kvgossip.node.history.recorder import Recorder
 from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.last_backup import LastBackup
 from kvgossip.node.member_reactions import MemberReactions
@@ -124,6 +127,26 @@ class Machines:
         expired = store.get_meta(META_EXPIRED)
         expired_ms = 0 if expired is None else int.from_bytes(expired, "big")
         resets = Resets(staging)
+        self.policy_table = policy_table = PolicyTable(store, staging, journal)
+        self.cleanup = Cleanup(
+            store,
+            staging,
+            policy_table,
+            admission,
+            journal,
+            tuning=tuning,
+            replica=identity.replica,
+            now_ms=now_ms,
+        )
+        self.recorder = recorder = Recorder(
+            store,
+            staging,
+            frontiers,
+            policy_table,
+            journal,
+            node=profile.name,
+            request_cleanup=self.cleanup.request,
+        )
         self.forgetting = forgetting = Forgetting(
             store,
             staging,
@@ -141,6 +164,7 @@ class Machines:
             journal=journal,
             tuning=tuning,
             want_exchange=self._want_any_exchange,
+            note_collected=lambda key, entry, now: recorder.note_collected(key, entry, clock.corrected(now)),
             expired_ms=expired_ms,
             now_ms=now_ms,
         )
@@ -296,7 +320,7 @@ class Machines:
         forgetting, retirement, watching = self.forgetting, self.retirement, self.watching
         aggregation, recount, copies, checks = self.aggregation, self.recount, self.copies, self.checks
         schedule, catching_up, leaving = exchanges.schedule, self.catching_up, self.leaving
-        last_backup = self.last_backup
+        last_backup, policy_table, cleanup = self.last_backup, self.policy_table, self.cleanup
         return Roster(
             (
                 Role(staging, stage=staging.stage_writer),
@@ -346,6 +370,15 @@ class Machines:
                     react=retirement.react,
                     handle_committed=lambda _: retirement.handle_committed(),
                 ),
+                Role(policy_table, handle_committed=policy_table.handle_committed),
+                Role(
+                    cleanup,
+                    cleanup.next_deadline_ms,
+                    lambda now: cleanup.handle_timer(clock.corrected(now)),
+                    has_work=lambda: cleanup.has_news,
+                    react=cleanup.react,
+                    handle_committed=cleanup.handle_committed,
+                ),
                 Role(recount, recount.next_deadline_ms, recount.handle_timer),
                 Role(
                     merging,
@@ -391,6 +424,7 @@ class Machines:
         """This node has all that ``peer`` had at ``at_ms``."""
         self.catching_up.handle_equal(peer, at_ms)
         self.lag.note_equal(peer, at_ms)
+        self.checks.note_equal(peer, at_ms)
 
     def _ask_doubted(self, now: Now) -> None:
         """Somebody has sent what was forgotten here. An exchange tells who is right."""

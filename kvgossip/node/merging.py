@@ -14,7 +14,7 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import decode_clock, decode_entry, encode_entry
 from kvgossip.model.entry import Entry, is_renewal, merge_entries
-from kvgossip.model.ids import Address, Key, Kind, check_key, elements_of, is_element, whole_of
+from kvgossip.model.ids import Address, Key, Kind, check_key, elements_of, is_element, is_history, whole_of
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.mv import MvEntry
 from kvgossip.model.plain_encoding import TOUCH_FLAG
@@ -283,7 +283,9 @@ class Merging:
             return
         job.was_news[index] = 1
         merged, merged_data, is_renewed = news
-        if (
+        if is_history(key):
+            staging.note_history()
+        elif (
             key[0] > _MV
             or merged_data[0] == COUNTED_FORMAT
             or (key[0] == _KV and merged_data[1] & TOUCH_FLAG)

@@ -19,7 +19,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding import decode_entry
 from kvgossip.model.entry import Entry
-from kvgossip.model.ids import Key, Kind
+from kvgossip.model.ids import OF_CLIENTS, Key
 from kvgossip.model.mv import MvEntry
 from kvgossip.model.tallies.end_row import EndRow
 from kvgossip.node.contract.effects import Now
@@ -150,7 +150,7 @@ class Recount:
 
 
 def _with(census: Census, key: Key, entry: Entry) -> Census:
-    if isinstance(entry, EndRow) or key[0] == Kind.RECEIPT:
+    if isinstance(entry, EndRow) or key[0] not in OF_CLIENTS:
         return census  # no key of a client
     if isinstance(entry, MvEntry):
         value_count = sum(sibling.value is not None for sibling in entry.siblings)

@@ -14,18 +14,20 @@ from dataclasses import replace
 from random import Random
 
 import kvgossip
-from kvgossip.errors import CorruptRowError, EncodingError, StoreError
+from kvgossip.errors import StoreError
 from kvgossip.model.aggregate import Aggregate
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.digest import format_digest
 from kvgossip.model.dot import Dot
 from kvgossip.model.entry import Entry
 from kvgossip.model.frontier import Frontier
-from kvgossip.model.ids import Address, Key, Kind, ReplicaId, StartNumber
+from kvgossip.model.history.policy import Policies
+from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.tokens.checkpoints import Checkpoints
 from kvgossip.model.tokens.seen import Seen
 from kvgossip.model.tokens.session import Session
+from kvgossip.node.client_changes import stage_changes
 from kvgossip.node.commits import Commits
 from kvgossip.node.contract.effects import Commit, Done, Effect, Now
 from kvgossip.node.contract.identity import NodeProfile, next_identity
@@ -41,18 +43,16 @@ from kvgossip.node.roster import Machine
 from kvgossip.node.sending import Sending
 from kvgossip.node.vital_signs import Vitals
 from kvgossip.node.watches.watch import Target, Watch
-from kvgossip.node.writing.changes import Change, Drop, Write
-from kvgossip.node.writing.local_writes import keys_read_by, stage_change, stage_write
+from kvgossip.node.writing.changes import Change
+from kvgossip.node.writing.local_writes import keys_read_by
 from kvgossip.node.writing.merge_job import RumorOrigin
 from kvgossip.node.writing.rows import RowError, Rows
-from kvgossip.node.writing.staging import NOTHING_AHEAD, Ahead
+from kvgossip.node.writing.staging import NOTHING_AHEAD
 from kvgossip.node.writing.transaction import StagedStore, Transaction
 from kvgossip.store.base import Batch, Store
 
 __all__ = ["NodeProfile", "Replica"]
 
-_LAST_OLD_KIND = int(Kind.MV)
-"""Release 0.2.0 knows no later one."""
 REFRESH_MS = 500
 """Reads that want fresh data cause no more exchanges than one in this time."""
 
@@ -118,7 +118,8 @@ class Replica:
             self._journal.add(Done(ticket, Outcomes.refused(refused, len(writes))))
             return ticket
         ahead = self._staging.read_ahead(keys_read_by(writes))
-        return self._answer_writes(ticket, self._stage_writes(writes, ahead, self._clock.corrected(now)), now)
+        outcomes = stage_changes(self._machines, writes, ahead, self._clock.corrected(now))
+        return self._answer_writes(ticket, outcomes, now)
 
     def transact(self, body: Callable[[Transaction], None], now: Now) -> Ticket:
         """Call ``body``, which may read and write. ``Done`` carries ``Outcomes`` once all that is durable.
@@ -134,7 +135,7 @@ class Replica:
                 return [refusal] * len(writes)
             staged.note(writes)
             ahead = staging.read_ahead(keys_read_by(writes)) if len(writes) > 1 else NOTHING_AHEAD
-            return self._stage_writes(writes, ahead, corrected)
+            return stage_changes(self._machines, writes, ahead, corrected)
 
         if refused is None:
             transaction = Transaction(Rows(staged), stage, lambda: staging.clock, corrected.wall_ms)
@@ -392,6 +393,10 @@ class Replica:
         """False if this node has never stored or staged a set or a map."""
         return self._staging.has_types
 
+    @property
+    def history_policies(self) -> Policies:
+        return self._machines.policy_table.policies
+
     def status(self) -> Status:
         root = self._machines.store.tree.root
         return Status(
@@ -447,6 +452,10 @@ class Replica:
         None if it has not compared its data since it started, 0 if there is no other node.
         """
         return self._machines.staleness_ms(now)
+
+    def synchronized_since(self, monotonic_ms: int) -> set[ReplicaId]:
+        """The members of which anti-entropy has brought all that they held at that time."""
+        return self._machines.checks.synchronized_since(monotonic_ms)
 
     def lag(self, now: Now) -> Lag | None:
         """Estimate how far this node is behind its peers; None if it is not known to be behind."""
@@ -593,26 +602,6 @@ class Replica:
     def _take_ticket(self) -> Ticket:
         self._next_ticket += 1
         return Ticket(self._next_ticket - 1)
-
-    def _stage_writes(self, writes: Sequence[Change], ahead: Ahead, corrected: Now) -> list[Outcome]:
-        seed = self._staging.seed
-        lack_of_room = self._admission.refusal_of_values()
-        outcomes: list[Outcome] = []
-        for write in writes:
-            try:
-                if not isinstance(write, Write):
-                    refused = None if isinstance(write, Drop) else lack_of_room
-                    refused = refused or self._peers.refusal_of_types()
-                    outcome = refused or stage_change(self._staging, write, corrected, self._journal)
-                    outcomes.append(outcome)
-                    continue
-                refused = None if write.value is None else lack_of_room  # a delete frees space
-                if write.key[0] > _LAST_OLD_KIND:
-                    refused = refused or self._peers.refusal_of_types()
-                outcomes.append(refused or stage_write(self._staging, write, corrected, seed, ahead))
-            except (CorruptRowError, EncodingError) as error:
-                outcomes.append(error)
-        return outcomes
 
     def _answer_writes(self, ticket: Ticket, outcomes: list[Outcome], now: Now) -> Ticket:
         self._staging.answer(ticket, Outcomes(tuple(outcomes)))

@@ -101,7 +101,7 @@ class VitalSigns:
 
     def _read_rate(self, now_ms: int) -> int:
         """Own writes a second since the last call; 0 for the first."""
-        count = self._staging.writer.issued_count
+        count = self._staging.writer.issued_count - self._staging.writer.history_count
         last, self._last = self._last, (now_ms, count)
         if last is None or now_ms <= last[0]:
             return 0

@@ -42,13 +42,14 @@ class ClientWrites:
         reply: Reply,
         context: Cover | None = None,
         condition: Condition = NO_CONDITION,
+        account: str = "",
     ) -> None:
         """``put`` for callers that are not coroutines: ``reply`` is called once, now or later."""
         if self._is_stopping:
             reply(_STOPPING)
         else:
             assert self._engine is not None, "the node was not started"
-            self._engine.put(key, value, context, condition, reply)
+            self._engine.put(key, value, context, condition, reply, account)
 
     async def delete(
         self, key: Key, context: Cover | None = None, condition: Condition = NO_CONDITION

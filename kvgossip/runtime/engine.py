@@ -193,8 +193,16 @@ class Engine:
 
     # -- inputs: clients
 
-    def put(self, key: Key, value: Value, context: Cover | None, condition: Condition, reply: Reply) -> None:
-        self._gather(_new(Write, (key, value, context, condition)), None, reply, len(value.body))
+    def put(
+        self,
+        key: Key,
+        value: Value,
+        context: Cover | None,
+        condition: Condition,
+        reply: Reply,
+        account: str = "",
+    ) -> None:
+        self._gather(_new(Write, (key, value, context, condition, account)), None, reply, len(value.body))
 
     def delete(self, key: Key, context: Cover | None, condition: Condition, reply: Reply) -> None:
         self._gather(Write(key, None, context, condition), None, reply, 0)

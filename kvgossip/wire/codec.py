@@ -23,12 +23,12 @@ from typing import Any
 
 import msgpack
 
-from kvgossip.config import FRAME_BYTES_MAX, KEY_BYTES_MAX, MERGED_ENTRY_BYTES_MAX, STAMP_MS_MAX, WIRE_VERSION
+from kvgossip.config import FRAME_BYTES_MAX, MERGED_ENTRY_BYTES_MAX, STAMP_MS_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError
 from kvgossip.model.aggregate import METRICS, Mass
 from kvgossip.model.cluster_identity import ID_BYTES
 from kvgossip.model.dot import Dot
-from kvgossip.model.ids import Key
+from kvgossip.model.ids import ROW_KEY_BYTES_MAX, Key
 from kvgossip.model.member import (
     ADDRESS_CHARS_MAX,
     INCARNATION_MAX,
@@ -262,8 +262,8 @@ def _cluster(unpacker: msgpack.Unpacker) -> bytes:
 @_Field
 def _key(unpacker: msgpack.Unpacker) -> Key:
     raw = unpacker.unpack()
-    if type(raw) is not bytes or not 2 <= len(raw) <= KEY_BYTES_MAX + 1:
-        raise EncodingError(f"not a key of 1 to {KEY_BYTES_MAX} bytes")
+    if type(raw) is not bytes or not 2 <= len(raw) <= ROW_KEY_BYTES_MAX:
+        raise EncodingError(f"not a key of 2 to {ROW_KEY_BYTES_MAX} bytes")
     return Key(raw)
 
 
@@ -315,8 +315,8 @@ def _carried(unpacker: msgpack.Unpacker) -> m.Carried:
     key, data = unpacker.unpack(), unpacker.unpack()
     if count < 2 or type(key) is not bytes or type(data) is not bytes:
         raise EncodingError("not a key and an entry")
-    if not 2 <= len(key) <= KEY_BYTES_MAX + 1:
-        raise EncodingError(f"not a key of 1 to {KEY_BYTES_MAX} bytes")
+    if not 2 <= len(key) <= ROW_KEY_BYTES_MAX:
+        raise EncodingError(f"not a key of 2 to {ROW_KEY_BYTES_MAX} bytes")
     for _ in range(count - 2):
         unpacker.skip()
     return _new(m.Carried, (key, data))
@@ -356,7 +356,7 @@ _hashes = _blob(FRAME_BYTES_MAX, multiple=8)
 _pairs = _blob(FRAME_BYTES_MAX, multiple=16)
 _ranges = _blob(FRAME_BYTES_MAX, multiple=9)
 _listed = _blob(FRAME_BYTES_MAX)
-_position = _blob(KEY_BYTES_MAX + 1)
+_position = _blob(ROW_KEY_BYTES_MAX)
 
 _dot = _array(Dot, (_replica, _u64))
 _entries = _many(_carried)

@@ -29,6 +29,8 @@ class Written(NamedTuple):
     """What an ``add`` has made of a number; None for any other write."""
     expires_ms: int = 0
     """When the key, set or map ends now, after an ``add`` or a touch; 0 for never."""
+    is_unrecorded: bool = False
+    """True if a history policy covers the key, but the write could not be recorded."""
 
 
 class Unneeded(NamedTuple):

@@ -26,6 +26,7 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.due import END, NEVER, TOMBSTONE, due_of, due_of_end, due_of_tombstone
 from kvgossip.model.encoding import decode_entry, encode_entry
+from kvgossip.model.entry import Entry
 from kvgossip.model.frontier import FIRST
 from kvgossip.model.ids import Key, elements_of
 from kvgossip.model.mv import MvEntry
@@ -96,11 +97,13 @@ class Forgetting:
         journal: Journal,
         tuning: Tuning,
         want_exchange: Callable[[int], None],
+        note_collected: Callable[[Key, Entry, Now], None],
         expired_ms: int,
         now_ms: int,
     ) -> None:
         """``want_exchange``: with any peer, given the monotonic time. ``expired_ms``: what had expired by
-        then has lost its bytes."""
+        then has lost its bytes. ``note_collected``: of a row that is removed, with the uncorrected time."""
+        self._note_collected = note_collected
         self._want_exchange = want_exchange
         self._store = store
         self._staging = staging
@@ -194,7 +197,7 @@ class Forgetting:
                         if self._closings:
                             self._close(self._closings[0])
                         else:
-                            self._step(self._walks[0])
+                            self._step(self._walks[0], now)
             except (CorruptRowError, EncodingError) as error:  # a repair or an exchange mends the row
                 self._journal.log_corrupt_row(CorruptRowError(str(error)))
                 self._next_step_ms = now_ms + CORRUPT_MS
@@ -307,7 +310,7 @@ class Forgetting:
     def _stage_expired(self) -> None:
         self._staging.stage_meta(META_EXPIRED, self._expired_ms.to_bytes(8, "big"))
 
-    def _step(self, walk: _Walk) -> None:
+    def _step(self, walk: _Walk, now: Now) -> None:
         staging = self._staging
         rows = self._store.scan_dues(walk.first, walk.last, rows_max=STEP_ROWS, after=walk.after)
         keys = [key for _, key in rows]
@@ -316,7 +319,7 @@ class Forgetting:
             try:
                 data, mark = staging.find(key, ahead), staging.find_mark(key, marks)
                 if data is not None and mark is not None:
-                    self._forget(key, data, mark)
+                    self._forget(key, data, mark, now)
             except (CorruptRowError, EncodingError) as error:
                 self._journal.log_corrupt_row(CorruptRowError(str(error)))
         if len(rows) < STEP_ROWS:
@@ -324,7 +327,7 @@ class Forgetting:
         else:
             walk.first, walk.after = rows[-1]
 
-    def _forget(self, key: Key, data: bytes, mark: Mark) -> None:
+    def _forget(self, key: Key, data: bytes, mark: Mark, now: Now) -> None:
         """Forget what may be forgotten of an entry."""
         staging, entry = self._staging, decode_entry(key, data)
         if isinstance(entry, EndRow):  # its elements go first
@@ -336,6 +339,7 @@ class Forgetting:
         if husk is entry and not is_retired:
             return
         if is_retired:
+            self._note_collected(key, husk, now)
             self._resets.note(key, husk)
             staging.stage_removal(key, mark)
             self._journal.count("rows_forgotten")

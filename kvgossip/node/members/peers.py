@@ -315,14 +315,14 @@ class Peers:
 
     # -- queries
 
-    def refusal_of_types(self) -> Refused | None:
-        """Why nobody can add to numbers, renew values or write sets and maps yet; None if that works.
+    def refusal_of_types(self, since: int = TYPES_SINCE) -> Refused | None:
+        """Why nobody can make a write yet that needs the feature level ``since``; None if that works.
 
         A member of release 0.2.0 has no link to this node, but may have one to a node of 0.3.0.
         """
         for peer in self.membership.table.waited_for():
             member = peer.member
-            if member.features < TYPES_SINCE:
+            if member.features < since:
                 detail = (
                     f"member {member.name} runs kvgossip {member.software}, which does not support this kind"
                     " of write: upgrade it or, if it will never return, run `kvgossip forget"

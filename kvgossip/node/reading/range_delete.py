@@ -35,6 +35,8 @@ class RangeDelete:
         self.deleted = 0
         self.kept = 0
         """Keys or elements that were written after the deletion began."""
+        self.unrecorded = 0
+        """Deletes that a history policy covers, but that could not be recorded. The caller counts them."""
         self.has_dropped = False
         """True once a set or map has expired as a whole."""
         self.seen: list[Dot] = []

@@ -52,6 +52,8 @@ class Write(NamedTuple):
     value: Value | None
     context: Cover | None = None
     condition: Condition = NO_CONDITION
+    account: str = ""
+    """Who asked for it, for the history. Empty on a node without accounts."""
 
 
 class Add(NamedTuple):
@@ -83,4 +85,18 @@ class Drop(NamedTuple):
     key: Key
 
 
-Change = Write | Add | Touch | Drop
+class SetPolicy(NamedTuple):
+    """Keep the history of the keys that start with ``key``. A ``keep_ms`` of 0 switches that off."""
+
+    key: Key
+    keep_ms: int
+    versions_max: int
+
+
+class Purge(NamedTuple):
+    """Blank the values of all versions that a key has had so far, in its history."""
+
+    key: Key
+
+
+Change = Write | Add | Touch | Drop | SetPolicy | Purge

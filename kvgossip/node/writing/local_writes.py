@@ -40,9 +40,9 @@ def keys_read_by(changes: Sequence[Change]) -> list[Key]:
 
 
 def stage_change(
-    staging: Staging, change: Change, now: Now, journal: Journal
+    staging: Staging, change: Add | Touch | Drop, now: Now, journal: Journal
 ) -> Written | Unneeded | Refused:
-    """Make any change but a ``Write``. Refused: nothing was staged. Raises ``CorruptRowError``."""
+    """Refused: nothing was staged. Raises ``CorruptRowError``."""
     match change:
         case Add():
             return stage_add(staging, change, now, journal)
@@ -50,15 +50,13 @@ def stage_change(
             return (stage_renewal if is_whole(change.key) else stage_touch)(staging, change, now)
         case Drop():
             return stage_drop(staging, change, now)
-        case Write():
-            raise AssertionError("a write is staged by stage_write")
 
 
 def stage_write(
     staging: Staging, write: Write, now: Now, digest_seed: int, ahead: Ahead
 ) -> Written | Unneeded | Refused:
     """Refused: nothing was staged. ``ahead``: rows that were read for it. Raises ``CorruptRowError``."""
-    key, value, context, condition = write
+    key, value, context, condition, _ = write
     replaced = staging.find(key, ahead)
     if key[0] == _KV and condition is NO_CONDITION and context is None and staging.dues.are_complete:
         last = STAMP_ZERO if replaced is None else peek_lasting(replaced)
@@ -144,7 +142,7 @@ def _stage_plain(
         old_size=len(replaced or b""),
     )
     staging.stamps.use(stamp, now)
-    return _new(Written, (dot, stamp, format_digest(digest), replaced is None, None, None, 0))
+    return _new(Written, (dot, stamp, format_digest(digest), replaced is None, None, None, 0, False))
 
 
 def _stage_removal(staging: Staging, key: Key, replaced: bytes, now: Now, ahead: Ahead) -> Written | None:
@@ -162,7 +160,7 @@ def _stage_removal(staging: Staging, key: Key, replaced: bytes, now: Now, ahead:
     staging.stage_own_dot(dot)
     digest = staging.stage_entry(key, entry, data, replaced=mark, source=None, becomes_hot=True)
     staging.stamps.use(stamp, now)
-    return _new(Written, (dot, stamp, format_digest(digest), False, None, None, 0))
+    return _new(Written, (dot, stamp, format_digest(digest), False, None, None, 0, False))
 
 
 def _version_digest(seed: int, key: Key, entry: Entry, data: bytes, digest: int) -> int:

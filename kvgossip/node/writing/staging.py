@@ -43,6 +43,9 @@ META_TYPES = "types"
 """There once this directory has held an entry that release 0.2.0 does not know: a number that was added to, a
 touch, a set or a map."""
 
+META_HISTORY = "history"
+"""There once this directory has held a row of the history, which release 0.3.0 does not know."""
+
 Ahead = Mapping[Key, bytes | None]
 """Committed rows that were read together; None where there is none."""
 NOTHING_AHEAD: Ahead = {}
@@ -96,6 +99,7 @@ class Staging:
         self._is_clock_anew = False
         self.has_types = store.get_meta(META_TYPES) is not None
         """True if the record ``META_TYPES`` is there or staged."""
+        self.has_history = store.get_meta(META_HISTORY) is not None
         self.stamps = Stamps(
             STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
             drift_ms_max=tuning.clock_drift_ms_max,
@@ -219,6 +223,10 @@ class Staging:
                 row = staged_rows[key]
                 if row.data is not None and self._staged_row(key) is row:
                     yield key, row.data
+
+    def has_staged(self, key: Key) -> bool:
+        """True if a change of this row, or its removal, waits for the disk."""
+        return self._staged_row(key) is not None
 
     def staged_keys(self) -> Iterator[Key]:
         """The keys of all staged rows, in no order, some twice."""
@@ -377,6 +385,12 @@ class Staging:
             self.has_types = True
             self.stage_meta(META_TYPES, b"\1")
 
+    def note_history(self) -> None:
+        """A record, a policy or a purge marker is staged."""
+        if not self.has_history:
+            self.has_history = True
+            self.stage_meta(META_HISTORY, b"\1")
+
     def is_staged(self, name: str) -> bool:
         """True if another version of a record is on its way to the disk."""
         return name in self._gathering.meta or (self._in_flight is not None and name in self._in_flight.meta)
@@ -468,6 +482,7 @@ class Staging:
         self._in_flight = None
         self._clock_record.handle_lost()
         self.has_types = self._store.get_meta(META_TYPES) is not None
+        self.has_history = self._store.get_meta(META_HISTORY) is not None
         self._gathering = Staged(self.committed_clock)
         self.stamps.go_back()
         self.writer.go_back(self.committed_clock)

@@ -75,6 +75,8 @@ class Writer:
         """The greatest that was issued under ``id``, staged writes included."""
         self.issued_count = 0
         """In this start, under whatever id; those of a commit that failed count."""
+        self.history_count = 0
+        """How many of these went to rows of the history, and not to writes of clients."""
         self._first = 1
 
     def record(self) -> bytes:

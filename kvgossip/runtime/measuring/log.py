@@ -77,6 +77,7 @@ _EVENTS = {
         "seed-unresolved",
         "seeds-silent",
         "transfer-failed",
+        "write-unrecorded",
         "writer-renewed",
     ),
     Level.INFO: (
@@ -92,6 +93,7 @@ _EVENTS = {
         "directory-moved",
         "invitation-made",
         "invitation-used",
+        "keys-reverted",
         "keys-rewound",
         "loop-resumed",
         "member-alive",

@@ -25,7 +25,10 @@ TYPES_FORMAT = b"5"
 does not open it."""
 TYPES_RECORD = "types"
 """The replica's record that says so."""
-FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT)
+HISTORY_FORMAT = b"6"
+"""That of a database that has held history. Release 0.3.0 does not open it."""
+HISTORY_RECORD = "history"
+FORMATS = (b"2", b"3", STORE_FORMAT, TYPES_FORMAT, HISTORY_FORMAT)
 """Those that this release opens. Release 0.1.0 wrote 2. Marks have dues from 4 on. The first batch raises an
 earlier format."""
 FORMAT_NAME = b"sformat"
@@ -164,6 +167,8 @@ def encode_clearing(handles: Handles) -> WriteBatch:
 
 def format_after(format_: bytes | None, names: Collection[str]) -> bytes:
     """The format of a database that had ``format_``, once the records ``names`` are in it."""
+    if format_ == HISTORY_FORMAT or HISTORY_RECORD in names:
+        return HISTORY_FORMAT
     return TYPES_FORMAT if format_ == TYPES_FORMAT or TYPES_RECORD in names else STORE_FORMAT
 
 

@@ -1,0 +1,59 @@
+"""What a key held at a given time, as far as its records prove it.
+
+Time goes by timestamps: the answer is the merge of all writes up to that time, wherever they were made. If
+the records leave a doubt, there is no answer, so that a revert never deletes or overwrites on a guess.
+"""
+
+from collections.abc import Mapping
+from enum import Enum
+
+from kvgossip.model.history.record import Record, Source, VersionId
+from kvgossip.model.stamp import Stamp
+
+
+class Doubt(Enum):
+    """Why the records do not show what a key held."""
+
+    NOT_REACHED = "not-reached"
+    """The version of that time has no record, or its record is gone."""
+    INCREMENTED = "incremented"
+    """The key was incremented after that time, and increments are not recorded."""
+
+
+def versions_at(
+    records: Mapping[VersionId, Record], until: Stamp, *, is_multi_value: bool, is_complete: bool
+) -> list[Record] | Doubt:
+    """The versions that were current at ``until``, deletes included. None of them means no value.
+
+    ``is_complete``: the time is within the retention period, so no record of it has expired.
+    """
+    earlier = {version: record for version, record in records.items() if version.stamp <= until}
+    later = [records[version] for version in sorted(records) if version.stamp > until]
+    crossing = [parent for record in later for parent in record.parents if parent.id.stamp <= until]
+    if is_multi_value:
+        replaced = {parent.id for record in earlier.values() for parent in record.parents}
+        current = [record for version, record in sorted(earlier.items()) if version not in replaced]
+        missing = [parent for parent in crossing if parent.id not in earlier]
+    else:
+        current = [earlier[max(earlier)]] if earlier else []
+        missing = [parent for parent in crossing if not current or parent.id > current[0].id]
+        if missing:  # the latest of them was current, and only that one matters
+            current, missing = [], [max(missing)]
+    if any(parent.had_value for parent in missing):
+        return Doubt.NOT_REACHED
+    was_created = bool(later) and not later[0].parents and later[0].source is Source.WRITE
+    if not (crossing or (is_complete and (current or was_created))):
+        return Doubt.INCREMENTED if later and later[0].source is Source.SNAPSHOT else Doubt.NOT_REACHED
+    if is_multi_value:
+        return current
+    return _with_snapshot(current, later)
+
+
+def _with_snapshot(current: list[Record], later: list[Record]) -> list[Record] | Doubt:
+    """A touch that came later still says how long the value lasted. An increment leaves the value unknown."""
+    if not later or later[0].source is not Source.SNAPSHOT:
+        return current
+    snapshot, held = later[0], current[0].value if current else None
+    if snapshot.value is None or held is None or snapshot.value.body != held.body:
+        return Doubt.INCREMENTED
+    return [current[0]._replace(value=held._replace(expires_ms=snapshot.value.expires_ms))]

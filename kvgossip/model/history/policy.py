@@ -1,0 +1,83 @@
+"""History policies and purge markers. Both are replicated last-write-wins rows.
+
+policy       POLICY  kind  prefix   ->  keep_ms  versions_max  since_ms
+purge marker PURGE   key            ->  nothing; it covers the versions before its own timestamp
+"""
+
+import struct
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from kvgossip.config import STAMP_MS_MAX
+from kvgossip.errors import EncodingError
+from kvgossip.model.history.record import Retention
+from kvgossip.model.ids import Key, Kind
+from kvgossip.model.kv import KvEntry
+
+VERSIONS_DEFAULT = 100
+VERSIONS_MAX = 10_000
+POLICIES_MAX = 1_000
+"""Every write is compared with each prefix. Nodes that set policies concurrently can exceed this."""
+POLICY_ROWS = Key(bytes([Kind.POLICY])), Key(bytes([Kind.POLICY + 1]))
+_BODY = struct.Struct(">QIQ")
+
+
+class Policy(NamedTuple):
+    """History for the keys that start with ``prefix``, which includes the kind.
+
+    With a ``keep_ms`` of 0, it exempts these keys from the policy of a shorter prefix.
+    """
+
+    prefix: Key
+    retention: Retention
+    since_ms: int
+    """The earliest time for which the records can be complete."""
+
+
+class Policies:
+    """The policies that a node knows. The longest prefix wins."""
+
+    def __init__(self, policies: Iterable[Policy] = ()) -> None:
+        self.by_prefix = {policy.prefix: policy for policy in sorted(policies)}
+        self.prefixes = tuple(prefix for prefix, one in self.by_prefix.items() if one.retention.keep_ms)
+        """A key that starts with none of these has no history."""
+        self._lengths = sorted({len(prefix) for prefix in self.by_prefix}, reverse=True)
+
+    def find(self, key: Key) -> Policy | None:
+        """The policy under which writes of ``key`` are recorded, if they are."""
+        for length in self._lengths:
+            policy = self.by_prefix.get(Key(key[:length]))
+            if policy is not None:
+                return policy if policy.retention.keep_ms else None
+        return None
+
+    def overlapping(self, prefix: Key) -> list[Policy]:
+        """The policies that record some key with this prefix."""
+        longer = [self.by_prefix[one] for one in self.prefixes if one.startswith(prefix) and one != prefix]
+        covering = self.find(prefix)
+        return longer if covering is None else [covering, *longer]
+
+
+def policy_key(prefix: Key) -> Key:
+    return Key(bytes([Kind.POLICY]) + prefix)
+
+
+def purge_key(key: Key) -> Key:
+    return Key(bytes([Kind.PURGE]) + key)
+
+
+def encode_policy(keep_ms: int, versions_max: int, since_ms: int) -> bytes:
+    return _BODY.pack(keep_ms, versions_max, since_ms)
+
+
+def decode_policy(row_key: Key, entry: KvEntry) -> Policy | None:
+    """None if the policy was removed. Raises ``EncodingError``."""
+    if entry.value is None:
+        return None
+    try:
+        keep_ms, versions_max, since_ms = _BODY.unpack_from(entry.value.body)
+    except struct.error:
+        raise EncodingError("a history policy ends early") from None
+    if not 0 < versions_max <= VERSIONS_MAX or max(keep_ms, since_ms) > STAMP_MS_MAX:
+        raise EncodingError("a history policy is out of range")
+    return Policy(Key(row_key[1:]), Retention(keep_ms, versions_max, entry.dot), since_ms)

@@ -1,0 +1,158 @@
+"""A history record: one version of a ``kv`` or ``mv`` key, with its author and the versions that it replaced.
+
+A record is the value of an ordinary last-write-wins row, so it is replicated, backed up, expired and
+garbage-collected like any other value. The row's key sorts the versions of a key in last-write-wins order:
+
+    row key = RECORD  key  0xff  stamp  writer  counter  source
+    body    = format  header-length  header (MessagePack)  value
+
+UTF-8 has no byte 0xff, so the records of one key never mix with those of another.
+"""
+
+import struct
+from enum import IntEnum
+from typing import NamedTuple
+
+import msgpack
+
+from kvgossip.config import STAMP_MS_MAX
+from kvgossip.errors import EncodingError
+from kvgossip.model.dot import Dot
+from kvgossip.model.ids import RECORD_SUFFIX_BYTES, Key, Kind, ReplicaId
+from kvgossip.model.stamp import STAMP_ZERO, Stamp
+from kvgossip.model.value import Value
+
+FORMAT = 1
+_RECORD = bytes([Kind.RECORD])
+_SUFFIX = struct.Struct(">BQQQB")
+_HEAD = struct.Struct(">BI")
+_SEPARATOR = 0xFF
+
+
+class Source(IntEnum):
+    """How a record came about. The numbers are part of the disk and wire formats."""
+
+    WRITE = 0
+    """It was stored with its write."""
+    LATE = 1
+    """A node made it for a version that had none, so its author and parents are unknown."""
+    SNAPSHOT = 2
+    """What increments or touches had made of a value when a write replaced it."""
+
+
+class VersionId(NamedTuple):
+    """The timestamp and dot of a write. For the versions of one key, this is last-write-wins order."""
+
+    stamp: Stamp
+    dot: Dot
+
+
+class Parent(NamedTuple):
+    """A version that a write replaced, and whether a read returned a value for it at that moment."""
+
+    id: VersionId
+    had_value: bool
+
+
+class Retention(NamedTuple):
+    """The limits of the policy under which a record was made, and the write that had set that policy."""
+
+    keep_ms: int
+    versions_max: int
+    policy_dot: Dot
+
+
+class Record(NamedTuple):
+    """``value`` is None for a delete."""
+
+    id: VersionId
+    source: Source
+    value: Value | None
+    retention: Retention
+    node: str = ""
+    account: str = ""
+    parents: tuple[Parent, ...] = ()
+    floor: Stamp = STAMP_ZERO
+    """The write may have replaced further versions up to this timestamp, of which its node had no trace."""
+    depth: int = 1
+    """About how many records the key has had up to this one."""
+    is_purged: bool = False
+
+    def purged(self) -> "Record":
+        """This record without the bytes of its value."""
+        return (
+            self if self.value is None else self._replace(value=self.value._replace(body=b""), is_purged=True)
+        )
+
+
+def record_key(key: Key, version: VersionId, source: Source) -> Key:
+    stamp, (writer, counter) = version
+    return Key(_RECORD + key + _SUFFIX.pack(_SEPARATOR, stamp, writer, counter, source))
+
+
+def records_of(key: Key) -> tuple[Key, Key]:
+    """The bounds of the records of one key."""
+    return Key(_RECORD + key + b"\xff"), Key(_RECORD + key + b"\xff\xff")
+
+
+def records_under(prefix: Key) -> tuple[Key, Key]:
+    """The bounds of the records of all keys that start with ``prefix``, which includes the kind."""
+    return Key(_RECORD + prefix), Key(_RECORD + prefix + b"\xff\xff")
+
+
+def key_of(row_key: Key) -> Key:
+    """The key that a record belongs to."""
+    return Key(row_key[1:-RECORD_SUFFIX_BYTES])
+
+
+def version_of(row_key: Key) -> tuple[VersionId, Source]:
+    _, stamp, writer, counter, source = _SUFFIX.unpack(row_key[-RECORD_SUFFIX_BYTES:])
+    return VersionId(stamp, Dot(writer, counter)), Source(source)
+
+
+def encode_record(record: Record) -> bytes:
+    value, (keep_ms, versions_max, policy_dot) = record.value, record.retention
+    header = msgpack.packb(
+        (
+            record.node,
+            record.account,
+            None if value is None else value.content_type,
+            0 if value is None else value.expires_ms,
+            record.is_purged,
+            [(stamp, *dot, had_value) for (stamp, dot), had_value in record.parents],
+            record.floor,
+            record.depth,
+            keep_ms,
+            versions_max,
+            *policy_dot,
+        )
+    )
+    return b"".join((_HEAD.pack(FORMAT, len(header)), header, b"" if value is None else value.body))
+
+
+def decode_record(row_key: Key, body: bytes) -> Record:
+    """Raises ``EncodingError``. Header fields that a later release appends are ignored."""
+    try:
+        format_, size = _HEAD.unpack_from(body)
+        end = _HEAD.size + size
+        fields = msgpack.unpackb(body[_HEAD.size : end], use_list=False)
+        node, account, content_type, expires_ms, is_purged, replaced, floor, depth, *limits = fields[:12]
+        keep_ms, versions_max, writer, counter = limits
+        numbers = (expires_ms, floor, depth, *limits, *(number for one in replaced for number in one[:3]))
+        is_valid = (
+            format_ == FORMAT
+            and {type(number) for number in numbers} == {int}
+            and min(numbers) >= 0
+            and max(expires_ms, keep_ms) <= STAMP_MS_MAX
+            and type(node) is type(account) is str
+            and (content_type is None or (content_type.isascii() and content_type.isprintable()))
+        )
+        parents = tuple([Parent(VersionId(at, Dot(who, n)), bool(had)) for at, who, n, had in replaced])
+    except (struct.error, ValueError, TypeError, KeyError, AttributeError) as error:
+        raise EncodingError(f"a history record is garbled: {error}") from None
+    if not is_valid:
+        raise EncodingError("a history record is garbled, or has a format that this version does not know")
+    version, source = version_of(row_key)
+    value = None if content_type is None else Value(body[end:], content_type, expires_ms)
+    retention = Retention(keep_ms, versions_max, Dot(ReplicaId(writer), counter))
+    return Record(version, source, value, retention, node, account, parents, floor, depth, bool(is_purged))

@@ -1,0 +1,258 @@
+"""Keeps the history within its limits where the recorder alone cannot, in small steps in the background.
+
+*Cleaning* a key walks its records from the newest to the oldest. It removes those beyond the limit of
+versions, blanks those that a purge covers, and starts the retention period of those that are no longer
+current, such as a write that has lost. Once history is off, that includes the current version.
+
+A key is cleaned when the recorder asks for it, when a purge marker is committed, and when a record that came
+from a peer needs it. That is checked a few seconds later, at a different time on each node, so usually only
+one node writes anything. All of this is kept in memory, so a periodic walk over all records catches what a
+restart or a full queue has dropped.
+"""
+
+from collections import deque
+from dataclasses import dataclass
+
+from kvgossip.config import STAMP_MS_MAX, Tuning
+from kvgossip.errors import CorruptRowError, EncodingError
+from kvgossip.model.encoding import decode_entry
+from kvgossip.model.entry import Entry
+from kvgossip.model.history.record import (
+    Record,
+    Source,
+    VersionId,
+    decode_record,
+    key_of,
+    records_of,
+)
+from kvgossip.model.history.replaced import ended_ms, is_superseded
+from kvgossip.model.ids import Key, Kind, ReplicaId
+from kvgossip.model.stamp import Stamp, stamp_ms
+from kvgossip.model.value import Value
+from kvgossip.node.contract.effects import Now
+from kvgossip.node.history.policy_table import PolicyTable
+from kvgossip.node.history.record_rows import HeldRow, RecordRows
+from kvgossip.node.writing.admission import Admission
+from kvgossip.node.writing.journal import Journal
+from kvgossip.node.writing.staging import META_HISTORY, SCAN_BYTES, Staged, Staging
+from kvgossip.store.base import Store
+
+STEP_MS = 10
+STEP_COST = 256
+"""About 2 ms. Reading a record costs 1, and 1 more for each ``BYTES_PER_COST``."""
+BYTES_PER_COST = 4 << 10
+WRITE_COST = 3
+KEY_COST = 8
+SCAN_ROWS = 64
+QUEUE_MAX = 20_000
+ARRIVAL_DELAY_MS = (1_000, 5_000)
+FIRST_WALK_MS = 60_000
+RETRY_MS = 1_000
+
+_RECORD, _POLICY, _PURGE = int(Kind.RECORD), int(Kind.POLICY), int(Kind.PURGE)
+_ALL = Key(bytes([_RECORD])), Key(bytes([_RECORD + 1]))
+
+
+@dataclass(slots=True)
+class _Cleaning:
+    key: Key
+    end: Key
+    """The records below this one are still to be looked at."""
+    is_thorough: bool
+    """Otherwise it ends at the records that were removed before, of which a hot key has very many."""
+    kept_count: int = 0
+    last_kept: VersionId | None = None
+    newest: Record | None = None
+
+
+class Cleanup:
+    def __init__(
+        self,
+        store: Store,
+        staging: Staging,
+        table: PolicyTable,
+        admission: Admission,
+        journal: Journal,
+        *,
+        tuning: Tuning,
+        replica: ReplicaId,
+        now_ms: int,
+    ) -> None:
+        self._store = store
+        self._staging = staging
+        self._rows = RecordRows(staging)
+        self._table = table
+        self._admission = admission
+        self._journal = journal
+        self._interval_ms = tuning.history_walk_interval_ms
+        self._delay_ms = ARRIVAL_DELAY_MS[0] + replica % (ARRIVAL_DELAY_MS[1] - ARRIVAL_DELAY_MS[0])
+        self._requested: dict[Key, bool] = {}
+        """Keys to clean, and whether thoroughly."""
+        self._committed: list[Key] = []
+        self._arrived: deque[tuple[int, Key]] = deque()
+        """Records from peers, each with the time at which to check it."""
+        self._cleaning: _Cleaning | None = None
+        self._walk_at: Key | None = None
+        self._next_walk_ms = now_ms + min(FIRST_WALK_MS, self._interval_ms) + self._delay_ms
+        self._next_step_ms = now_ms
+        self._cost = 0
+        self._is_on = staging.has_history
+        self.has_news = False
+        """True if there is work that ``react`` has not scheduled yet."""
+
+    # -- inputs
+
+    def request(self, key: Key, *, is_thorough: bool = False) -> None:
+        if len(self._requested) < QUEUE_MAX:
+            self._requested[key] = is_thorough or self._requested.get(key, False)
+        self.has_news = True
+
+    def handle_committed(self, staged: Staged) -> None:
+        if not self._is_on:
+            self._is_on = self.has_news = META_HISTORY in staged.meta
+        for key, row in staged.rows.items() if self._is_on else ():
+            if key[0] == _RECORD:
+                if row.source is not None and row.entry is not None and not row.entry.is_tombstone:
+                    self._committed.append(key)
+                    self.has_news = True
+            elif key[0] == _PURGE:
+                self.request(Key(key[1:]), is_thorough=True)
+            elif key[0] == _POLICY and row.becomes_hot:
+                self._next_walk_ms, self.has_news = 0, True
+
+    def react(self, now: Now) -> None:
+        committed, self._committed, self.has_news = self._committed, [], False
+        room = QUEUE_MAX - len(self._arrived)
+        self._arrived += [(now.monotonic_ms + self._delay_ms, key) for key in committed[:room]]
+        if len(committed) > room or len(self._requested) == QUEUE_MAX:
+            self._next_walk_ms = min(self._next_walk_ms, now.monotonic_ms + FIRST_WALK_MS)
+
+    def handle_timer(self, now: Now) -> None:
+        """``now`` has the corrected wall time."""
+        due_ms, now_ms = self.next_deadline_ms(), now.monotonic_ms
+        if due_ms is None or now_ms < due_ms:
+            return
+        if not self._admission.can_merge() or self._admission.read_only_because is not None:
+            self._next_step_ms = now_ms + RETRY_MS
+            return
+        if self._walk_at is None and now_ms >= self._next_walk_ms:
+            self._walk_at, self._next_walk_ms = _ALL[0], now_ms + self._interval_ms
+        self._next_step_ms, self._cost = now_ms + STEP_MS, 0
+        try:
+            while self._cost < STEP_COST and self._work(now):
+                pass
+        except (CorruptRowError, EncodingError) as error:  # the next walk tries again
+            self._journal.log_corrupt_row(CorruptRowError(str(error)))
+            self._walk_at, self._cleaning = self._walk_at if self._cleaning else None, None
+            self._next_step_ms = now_ms + RETRY_MS
+
+    def next_deadline_ms(self) -> int | None:
+        if not self._is_on or self._admission.is_closed:
+            return None
+        if self._cleaning or self._requested or self._walk_at is not None:
+            return self._next_step_ms
+        due_ms = min(self._next_walk_ms, self._arrived[0][0]) if self._arrived else self._next_walk_ms
+        return max(due_ms, self._next_step_ms)
+
+    def check_invariants(self) -> None:
+        assert max(len(self._requested), len(self._arrived)) <= QUEUE_MAX
+
+    # -- details
+
+    def _work(self, now: Now) -> bool:
+        """Do the next piece of work. False if there is none."""
+        if self._cleaning is not None:
+            self._clean(self._cleaning, now)
+        elif self._requested:
+            key = next(iter(self._requested))
+            self._cleaning = _Cleaning(key, records_of(key)[1], self._requested.pop(key))
+        elif self._arrived and self._arrived[0][0] <= now.monotonic_ms:
+            self._check_arrival(self._arrived.popleft()[1], now)
+        elif self._walk_at is not None:
+            rows = self._store.scan(self._walk_at, _ALL[1], rows_max=1, bytes_max=SCAN_BYTES)
+            self._walk_at = records_of(key_of(rows[0].key))[1] if rows else None
+            if self._walk_at is not None:
+                self._cleaning = _Cleaning(key_of(rows[0].key), self._walk_at, is_thorough=True)
+        else:
+            return False
+        return True
+
+    def _check_arrival(self, row_key: Key, now: Now) -> None:
+        row, key = self._rows.find(row_key), key_of(row_key)
+        self._cost += KEY_COST // 2 + len(row.data) // BYTES_PER_COST
+        if row.entry is None or row.value is None:
+            return
+        record, purged_before = decode_record(row_key, row.value.body), self._rows.purged_before(key)
+        if record.id.stamp < purged_before and record.purged() != record:
+            self.request(key, is_thorough=True)
+        elif not row.entry.touch:  # otherwise its retention period has begun
+            current = self._current(key)
+            until_ms = self._retained_until_ms(record, current, now)
+            if self._is_superseded(record, current) and _is_open(row.value, record, until_ms):
+                self._rows.expire_at(row, until_ms, now)
+                self.request(key)
+
+    def _clean(self, cleaning: _Cleaning, now: Now) -> None:
+        key, start = cleaning.key, records_of(cleaning.key)[0]
+        rows = self._store.scan(start, cleaning.end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, reverse=True)
+        self._cost += KEY_COST + len(rows) + sum(len(row.data) for row in rows) // BYTES_PER_COST
+        has_live, ahead = False, dict(rows)
+        if rows:
+            cleaning.end = rows[-1].key
+            current, purged_before = self._current(key), self._rows.purged_before(key)
+            for row in [self._rows.find(row_key, ahead) for row_key in ahead]:
+                if row.value is not None:
+                    has_live = True
+                    self._clean_row(cleaning, row, current, purged_before, now)
+        if not rows or not (has_live or cleaning.is_thorough):
+            self._cleaning = None
+
+    def _clean_row(
+        self, cleaning: _Cleaning, row: HeldRow, current: Entry | None, purged_before: Stamp, now: Now
+    ) -> None:
+        assert row.value is not None
+        record = decode_record(row.key, row.value.body)
+        cleaning.newest = newest = cleaning.newest or record
+        # A node that has not seen the policy of the newest record may have an older one, or none.
+        knows_policy = self._staging.committed_clock.covers(newest.retention.policy_dot)
+        policy = self._table.policies.find(cleaning.key) if knows_policy else None
+        retention = newest.retention if policy is None else policy.retention
+        is_old = self._is_superseded(record, current)
+        if record.id != cleaning.last_kept:
+            if cleaning.kept_count >= retention.versions_max and is_old:
+                self._rows.put(row, None, now)
+                self._journal.count("history_trimmed")
+                self._cost += WRITE_COST
+                return
+            cleaning.kept_count, cleaning.last_kept = cleaning.kept_count + 1, record.id
+        expires_ms, until_ms = row.value.expires_ms, self._retained_until_ms(record, current, now)
+        if (is_old or (knows_policy and policy is None)) and _is_open(row.value, record, until_ms):
+            expires_ms = until_ms
+        if record.id.stamp < purged_before and record.purged() != record:
+            self._rows.put_record(row, record.purged(), expires_ms, now)
+        elif expires_ms != row.value.expires_ms:
+            self._rows.expire_at(row, expires_ms, now)
+        else:
+            return
+        self._cost += WRITE_COST
+
+    def _current(self, key: Key) -> Entry | None:
+        data = self._staging.find(key)
+        self._cost += len(data or b"") // BYTES_PER_COST
+        return None if data is None else decode_entry(key, data)
+
+    def _is_superseded(self, record: Record, current: Entry | None) -> bool:
+        is_seen = self._staging.holds((record.id.dot,))
+        return record.source is Source.SNAPSHOT or is_superseded(record.id, current, is_seen=is_seen)
+
+    def _retained_until_ms(self, record: Record, current: Entry | None, now: Now) -> int:
+        """Timestamps count rather than the clock, so a node whose clock is behind expires nothing early."""
+        latest = record.id.stamp if current is None else max(record.id.stamp, current.last_stamp)
+        return stamp_ms(self._staging.stamps.next(now, above=latest)) + record.retention.keep_ms
+
+
+def _is_open(stored: Value, record: Record, until_ms: int) -> bool:
+    """True if a record still has the expiry that it was made with, and would outlast ``until_ms``."""
+    end_ms = ended_ms(record)
+    is_as_made = stored.expires_ms == (end_ms and min(end_ms + record.retention.keep_ms, STAMP_MS_MAX))
+    return is_as_made and not 0 < stored.expires_ms <= until_ms

@@ -1,0 +1,95 @@
+"""The history policies of a node, and the operator's changes: setting a policy, and purging a key.
+
+The table holds the committed policies, so a policy applies on each node from the commit that stores it there.
+"""
+
+from collections.abc import Mapping
+
+from kvgossip.errors import CorruptRowError, EncodingError
+from kvgossip.model.encoding import decode_entry
+from kvgossip.model.entry import Entry
+from kvgossip.model.history.policy import (
+    POLICY_ROWS,
+    Policies,
+    decode_policy,
+    encode_policy,
+    policy_key,
+    purge_key,
+)
+from kvgossip.model.history.record import records_of, version_of
+from kvgossip.model.ids import Key, Kind
+from kvgossip.model.stamp import STAMP_ZERO, Stamp
+from kvgossip.model.value import Value
+from kvgossip.node.contract.effects import Now
+from kvgossip.node.contract.results import Refusal, Refused, Unneeded, Written
+from kvgossip.node.history.record_rows import RecordRows, as_register
+from kvgossip.node.writing.changes import Purge, SetPolicy
+from kvgossip.node.writing.journal import Journal
+from kvgossip.node.writing.staging import SCAN_BYTES, Staged, Staging
+from kvgossip.store.base import Store
+
+_POLICY = int(Kind.POLICY)
+
+
+class PolicyTable:
+    def __init__(self, store: Store, staging: Staging, journal: Journal) -> None:
+        self._store = store
+        self._staging = staging
+        self._rows = RecordRows(staging)
+        self._journal = journal
+        self.policies = Policies()
+        try:
+            rows = staging.scan(*POLICY_ROWS) if staging.has_history else ()
+            self._update({key: decode_entry(key, data) for key, data in rows})
+        except (CorruptRowError, EncodingError) as error:  # they apply again once they are repaired
+            journal.log_corrupt_row(CorruptRowError(str(error)))
+
+    def handle_committed(self, staged: Staged) -> None:
+        if self._staging.has_history:
+            self._update({key: row.entry for key, row in staged.rows.items() if key[0] == _POLICY})
+
+    def stage_change(self, change: SetPolicy | Purge, now: Now) -> Written | Unneeded | Refused:
+        """Raises ``CorruptRowError``."""
+        if isinstance(change, Purge):
+            row = self._rows.find(purge_key(change.key))
+            entry = self._rows.put(row, Value(b""), now, above=self._newest_stamp(change.key))
+        else:
+            row, body = self._rows.find(policy_key(change.key)), self._body_of(change, now)
+            if body is None and row.value is None:
+                return Unneeded()
+            entry = self._rows.put(row, None if body is None else Value(body), now)
+        if entry is None:
+            return Refused(Refusal.STAMPS_EXHAUSTED, "the key has the highest possible timestamp (year 3000)")
+        return Written(entry.dot, entry.stamp, "", created=row.value is None, context=None)
+
+    def check_invariants(self) -> None:
+        assert self._staging.has_history or not self.policies.by_prefix, "an older release could open these"
+
+    def _body_of(self, change: SetPolicy, now: Now) -> bytes | None:
+        """None if the row is to be deleted. Switching history off within a shorter prefix needs a row."""
+        if not change.keep_ms:
+            is_covered = self.policies.find(Key(change.key[:-1])) is not None
+            return encode_policy(0, change.versions_max, now.wall_ms) if is_covered else None
+        old, since_ms = self.policies.find(change.key), now.wall_ms
+        if old is not None:  # a longer retention period does not bring back what has expired
+            is_longer = change.keep_ms > old.retention.keep_ms
+            since_ms = max(old.since_ms, now.wall_ms - old.retention.keep_ms if is_longer else 0)
+        return encode_policy(change.keep_ms, change.versions_max, since_ms)
+
+    def _newest_stamp(self, key: Key) -> Stamp:
+        """The latest timestamp of a key and its records, which a fast clock may have put in the future."""
+        data = self._staging.find(key)
+        rows = self._store.scan(*records_of(key), rows_max=1, bytes_max=SCAN_BYTES, reverse=True)
+        held = STAMP_ZERO if data is None else decode_entry(key, data).last_stamp
+        return max([held, *(version_of(row.key)[0].stamp for row in rows)])
+
+    def _update(self, rows: Mapping[Key, Entry | None]) -> None:
+        if not rows:
+            return
+        policies = [one for prefix, one in self.policies.by_prefix.items() if policy_key(prefix) not in rows]
+        for key, entry in rows.items():
+            try:
+                policies += filter(None, [entry and decode_policy(key, as_register(entry))])
+            except EncodingError as error:
+                self._journal.log_corrupt_row(CorruptRowError(str(error)))
+        self.policies = Policies(policies)

@@ -1,0 +1,93 @@
+"""Reads and changes the rows of records, policies and purge markers in the staged state."""
+
+from typing import NamedTuple
+
+from kvgossip.config import STAMP_MS_MAX
+from kvgossip.errors import EncodingError
+from kvgossip.model.encoding import decode_entry
+from kvgossip.model.entry import Entry
+from kvgossip.model.history.policy import purge_key
+from kvgossip.model.history.record import Record, encode_record
+from kvgossip.model.ids import Key
+from kvgossip.model.kv import KvEntry
+from kvgossip.model.plain_encoding import encode_kv
+from kvgossip.model.stamp import STAMP_MAX, STAMP_ZERO, Stamp
+from kvgossip.model.value import Value
+from kvgossip.node.contract.effects import Now
+from kvgossip.node.writing.staging import NOTHING_AHEAD, Ahead, Staging
+
+
+class HeldRow(NamedTuple):
+    """A row as the staged state has it. ``entry`` is None if there is none."""
+
+    key: Key
+    entry: KvEntry | None = None
+    data: bytes = b""
+
+    @property
+    def value(self) -> Value | None:
+        return None if self.entry is None else self.entry.value
+
+
+class RecordRows:
+    """Every change is a write of this node with a dot of its own, so it replicates like a client's write."""
+
+    def __init__(self, staging: Staging) -> None:
+        self._staging = staging
+
+    def find(self, key: Key, ahead: Ahead = NOTHING_AHEAD) -> HeldRow:
+        """Raises ``CorruptRowError`` or ``EncodingError``."""
+        data = self._staging.find(key, ahead)
+        return HeldRow(key) if data is None else HeldRow(key, as_register(decode_entry(key, data)), data)
+
+    def purged_before(self, key: Key) -> Stamp:
+        """The versions of ``key`` before this timestamp were purged."""
+        marker = self.find(purge_key(key)).entry
+        return STAMP_ZERO if marker is None else marker.stamp
+
+    def put(
+        self, row: HeldRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
+    ) -> KvEntry | None:
+        """Replace a row, or with None delete it. Returns None if the row has no later timestamp left."""
+        stamp = self._next_stamp(row, now, above)
+        return self._stage(row, KvEntry(self._staging.writer.next_dot(), stamp, value), now)
+
+    def put_record(self, row: HeldRow, record: Record, expires_ms: int, now: Now) -> None:
+        self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
+
+    def expire_at(self, row: HeldRow, expires_ms: int, now: Now) -> None:
+        """This is a touch, so it never undoes a concurrent purge or trim of the record."""
+        assert row.entry is not None
+        dot, stamp = self._staging.writer.next_dot(), self._next_stamp(row, now, STAMP_ZERO)
+        self._stage(row, row.entry.touched(dot, stamp, min(expires_ms, STAMP_MS_MAX)), now)
+
+    def _next_stamp(self, row: HeldRow, now: Now, above: Stamp) -> Stamp:
+        return self._staging.stamps.next(now, above=max(above, row.entry.last_stamp) if row.entry else above)
+
+    def _stage(self, row: HeldRow, entry: KvEntry, now: Now) -> KvEntry | None:
+        staging, stamp, mark = self._staging, entry.last_stamp, None
+        if stamp > STAMP_MAX:
+            return None
+        if row.entry is not None:
+            mark = staging.mark_of(row.key, row.entry, staging.digest_of(row.key, row.data))
+        staging.stage_own_dot(entry.dots()[-1])
+        staging.stage_entry(
+            row.key,
+            entry,
+            encode_kv(entry),
+            replaced=mark,
+            source=None,
+            becomes_hot=True,
+            old_size=len(row.data),
+        )
+        staging.stamps.use(stamp, now)
+        staging.note_history()
+        staging.writer.history_count += 1
+        return entry
+
+
+def as_register(entry: Entry) -> KvEntry:
+    """Raises ``EncodingError`` for an entry that no node makes of a history row."""
+    if not isinstance(entry, KvEntry):
+        raise EncodingError("a history row is not a last-write-wins register")
+    return entry

@@ -1,0 +1,183 @@
+"""Stages the history record of a PUT or DELETE in the same commit as the write.
+
+The write also starts the retention period of the versions that it replaces, and makes a late record for each
+one that has none. So the first mistake after history was switched on can be undone, too.
+
+A key whose tombstone was garbage-collected has no row to name a parent. The write then takes the newest
+record whose write this node has seen. For that to be the right one, a version that is collected without a
+record gets a late one, because its own record may still be on its way.
+
+While the disk is full, deletes are not recorded: a record takes the space that the delete is meant to free.
+"""
+
+from collections.abc import Callable, Iterable
+
+from kvgossip.errors import CorruptRowError, EncodingError
+from kvgossip.model.encoding import decode_entry
+from kvgossip.model.entry import Entry
+from kvgossip.model.history.record import (
+    Parent,
+    Record,
+    Retention,
+    Source,
+    VersionId,
+    decode_record,
+    record_key,
+    records_of,
+    version_of,
+)
+from kvgossip.model.history.replaced import ended_ms, snapshot_of, writes_in
+from kvgossip.model.ids import Key, Kind
+from kvgossip.model.mv import MvEntry
+from kvgossip.model.stamp import STAMP_ZERO, Stamp, stamp_at, stamp_ms
+from kvgossip.node.contract.effects import Now
+from kvgossip.node.contract.results import Refused, Unneeded, Written
+from kvgossip.node.frontiers import Frontiers
+from kvgossip.node.history.policy_table import PolicyTable
+from kvgossip.node.history.record_rows import HeldRow, RecordRows
+from kvgossip.node.writing.changes import Write
+from kvgossip.node.writing.journal import Journal
+from kvgossip.node.writing.local_writes import stage_write
+from kvgossip.node.writing.staging import SCAN_BYTES, Ahead, Staging
+from kvgossip.store.base import Store
+
+TRIM_PARTS = 4
+"""Old versions are removed in batches, so a key stores up to a quarter more than its limit."""
+PARENT_SCAN_ROWS = (1, 8, 64)
+"""The steps in which a write looks for the record of a garbage-collected parent."""
+
+
+class Recorder:
+    def __init__(
+        self,
+        store: Store,
+        staging: Staging,
+        frontiers: Frontiers,
+        table: PolicyTable,
+        journal: Journal,
+        *,
+        node: str,
+        request_cleanup: Callable[[Key], None],
+    ) -> None:
+        self._store = store
+        self._staging = staging
+        self._rows = RecordRows(staging)
+        self._frontiers = frontiers
+        self._table = table
+        self._journal = journal
+        self._node = node
+        self._request_cleanup = request_cleanup
+
+    def stage_write(self, write: Write, now: Now, ahead: Ahead) -> Written | Unneeded | Refused:
+        """Stage a write, and its record if a policy covers the key. Raises ``CorruptRowError``."""
+        staging, policy = self._staging, self._table.policies.find(write.key)
+        replaced, issued_count = staging.find(write.key, ahead), staging.writer.issued_count
+        is_being_collected = replaced is None and staging.has_staged(write.key)
+        outcome = stage_write(staging, write, now, staging.seed, ahead)
+        if policy is None or not isinstance(outcome, Written) or staging.writer.issued_count == issued_count:
+            return outcome
+        why = "the disk is full"
+        if write.value is not None or staging.why_full is None:
+            version = VersionId(outcome.stamp, outcome.dot)
+            record = Record(version, Source.WRITE, write.value, policy.retention, self._node, write.account)
+            try:
+                self._record(write.key, record, replaced, now, is_being_collected=is_being_collected)
+                return outcome
+            except (CorruptRowError, EncodingError) as error:
+                why = str(error)
+        self._journal.count("history_unrecorded")
+        self._journal.log("write-unrecorded", key=repr(write.key[1:81]), account=write.account, reason=why)
+        return outcome._replace(is_unrecorded=True)
+
+    def note_collected(self, key: Key, entry: Entry, now: Now) -> None:
+        """The row of a key is being garbage-collected. Raises ``CorruptRowError``."""
+        policy = self._table.policies.find(key) if key[0] == Kind.KV else None
+        if policy is None or self._staging.why_full is not None:
+            return
+        for late in writes_in(entry, policy.retention):
+            expires_ms = ended_ms(late) + policy.retention.keep_ms
+            rows = [self._rows.find(record_key(key, late.id, one)) for one in (Source.WRITE, Source.LATE)]
+            if expires_ms > now.wall_ms and all(row.entry is None for row in rows):
+                self._rows.put_record(rows[1], late, expires_ms, now)
+
+    def _record(
+        self, key: Key, record: Record, replaced: bytes | None, now: Now, *, is_being_collected: bool
+    ) -> None:
+        retention = record.retention
+        old = None if replaced is None else decode_entry(key, replaced)
+        versions, snapshot = writes_in(old, retention), snapshot_of(old, now.wall_ms, retention)
+        if isinstance(old, MvEntry):
+            kept = decode_entry(key, self._staging.find(key) or b"").dots()
+            versions = [version for version in versions if version.id.dot not in kept]
+        parents: list[Parent] = []
+        floor, depth = STAMP_ZERO, 0
+        if not versions and key[0] == Kind.KV:
+            found, floor, depth = self._find_collected(key, record, is_being_collected=is_being_collected)
+            parents += found
+        for version in versions if snapshot is None else (*versions, snapshot):
+            has_ended = snapshot is None and (version.value is None or version.value.is_expired(now.wall_ms))
+            stopped_ms = ended_ms(version) if has_ended else stamp_ms(record.id.stamp)
+            depth = max(depth, self._supersede(key, version, stopped_ms + retention.keep_ms, now))
+            parents.append(Parent(version.id, version.value is not None and not has_ended))
+        record = record._replace(parents=tuple(parents), floor=floor, depth=depth + max(len(parents), 1))
+        end_ms = ended_ms(record)
+        row = HeldRow(record_key(key, record.id, Source.WRITE))
+        self._rows.put_record(row, record, end_ms and end_ms + retention.keep_ms, now)
+        self._journal.count("history_records")
+        batch = max(retention.versions_max // TRIM_PARTS, 1)
+        if record.depth > retention.versions_max and record.depth // batch > depth // batch:
+            self._request_cleanup(key)
+
+    def _supersede(self, key: Key, version: Record, expires_ms: int, now: Now) -> int:
+        """Let the record of a replaced version expire, and make one if it has none. Returns its depth."""
+        sources = (Source.WRITE, Source.LATE) if version.source is Source.LATE else (version.source,)
+        for source in sources:
+            row = self._rows.find(record_key(key, version.id, source))
+            value = row.value
+            if value is not None and not value.is_expired(now.wall_ms):
+                if value.expires_ms != expires_ms:
+                    self._rows.expire_at(row, expires_ms, now)
+                return decode_record(row.key, value.body).depth
+        if expires_ms > now.wall_ms:
+            is_purged = version.id.stamp < self._rows.purged_before(key)
+            self._rows.put_record(row, version.purged() if is_purged else version, expires_ms, now)
+        return 1
+
+    def _find_collected(
+        self, key: Key, record: Record, *, is_being_collected: bool
+    ) -> tuple[list[Parent], Stamp, int]:
+        """The parent of a write whose key has no row, the floor of its record, and the parent's depth."""
+        start, end = records_of(key)[0], record_key(key, record.id, Source.WRITE)
+        floor = _floor(self._frontiers.heard.until, record.id.stamp, record.retention)
+        if is_being_collected:  # its late record is not committed yet
+            staged = sorted({one for one in self._staging.staged_keys() if start <= one < end})
+        else:
+            staged = []
+        best = self._newest_seen(reversed(staged))
+        for rows_max in PARENT_SCAN_ROWS:
+            rows = self._store.scan(start, end, rows_max=rows_max, bytes_max=SCAN_BYTES, reverse=True)
+            found = self._newest_seen(row.key for row in rows)
+            if found or not rows:
+                best = max(best, found)
+                break
+            end = rows[-1].key
+        else:
+            floor = version_of(end)[0].stamp
+        if not best:
+            return [], floor, 0
+        value = self._rows.find(best).value
+        depth = 1 if value is None else decode_record(best, value.body).depth
+        return [Parent(version_of(best)[0], had_value=False)], floor, depth
+
+    def _newest_seen(self, row_keys: Iterable[Key]) -> Key:
+        """The first of these records whose write this node has seen; empty if there is none."""
+        for row_key in row_keys:
+            version, source = version_of(row_key)
+            if source is not Source.SNAPSHOT and self._staging.holds((version.dot,)):
+                return row_key
+        return Key(b"")
+
+
+def _floor(collected_until: Stamp, stamp: Stamp, retention: Retention) -> Stamp:
+    """Up to when versions can be gone without a trace: their rows collected, and their records expired."""
+    return min(collected_until, stamp_at(max(stamp_ms(stamp) - retention.keep_ms, 0)))
