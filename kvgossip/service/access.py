@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from kvgossip.model.ids import Key, Kind, is_element, whole_of
 from kvgossip.model.rights import EVERYTHING, Act, Right
+from kvgossip.node.writing.changes import Change, Purge, SetPolicy, Write
 from kvgossip.runtime.node import Node
 from kvgossip.security.account import Account
 from kvgossip.security.guard import Guard, UnknownClientError
@@ -69,6 +70,18 @@ class Permit:
         name = (whole_of(key) if key[0] > Kind.MV and is_element(key) else key)[1:]
         if not (self.rights.may_write(name) if act is Act.WRITE else self.rights.may_read(name)):
             raise _missing(Right(act, name.decode()))
+
+    def authorize(self, changes: Sequence[Change]) -> Sequence[Change]:
+        """Check changes, and return them with the account's name on each write, for the history."""
+        if not self.is_limited:
+            return changes
+        for change in changes:
+            if isinstance(change, SetPolicy | Purge):
+                self.demand((Act.OPERATE,))
+            else:
+                self.demand_key(Act.WRITE, change.key)
+        name = self.account_name
+        return [Write(*one[:4], name) if isinstance(one, Write) else one for one in changes]
 
     def readable(self, prefix: bytes) -> list[bytes]:
         """The sorted, disjoint prefixes of the names that start with ``prefix`` and may be read."""

@@ -62,9 +62,13 @@ def begin_put(
     reply: Callable[[Outcome], None],
 ) -> None:
     """A cheaper ``begin_writes`` for a single PUT."""
+    account = ""
     if caller.permit.is_limited:
         caller.permit.demand_key(Act.WRITE, key)
-    caller.node.begin_put(key, value, lambda result: reply(_finish(caller, key, result)), context, condition)
+        account = caller.permit.account_name
+    caller.node.begin_put(
+        key, value, lambda result: reply(_finish(caller, key, result)), context, condition, account
+    )
 
 
 def begin_writes(caller: Caller, changes: Sequence[Change], reply: Callable[[list[Outcome]], None]) -> None:
@@ -72,8 +76,7 @@ def begin_writes(caller: Caller, changes: Sequence[Change], reply: Callable[[lis
 
     Raises ``OperationError`` if a permission is missing. Then nothing is written.
     """
-    for change in changes if caller.permit.is_limited else ():
-        caller.permit.demand_key(Act.WRITE, change.key)
+    changes = caller.permit.authorize(changes)
 
     def finish(result: Result | KvGossipError) -> None:
         each = result.of_each if isinstance(result, Outcomes) else (result,) * len(changes)

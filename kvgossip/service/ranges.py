@@ -179,6 +179,7 @@ async def _delete(caller: Caller, deletion: RangeDelete) -> None:
             deletion.record(
                 changes, [isinstance(one, Written) for one in outcomes], replica, caller.wall_ms()
             )
+            deletion.unrecorded += sum(isinstance(one, Written) and one.is_unrecorded for one in outcomes)
             for outcome in outcomes:
                 has_changed = (
                     isinstance(outcome, OperationError) and outcome.reason is Reason.PRECONDITION_FAILED

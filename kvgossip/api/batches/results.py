@@ -40,6 +40,8 @@ class WrittenAnswer(LineAnswer, kw_only=True, gc=False):
     number: int | UnsetType = UNSET
     """What an add has made of the number."""
     expires_ms: int | UnsetType = UNSET
+    unrecorded: bool | UnsetType = UNSET
+    """The write is missing from the history of its key."""
 
 
 class KvAnswer(LineAnswer, kw_only=True, gc=False):
@@ -79,12 +81,13 @@ def show_written(secret: ClusterSecret, write: Change, outcome: Written | Unneed
         if isinstance(write, Write):
             return LineAnswer(status=204)
         raise ProblemError(Problem.NOT_FOUND, NOT_FOUND_DETAIL)
-    dot, stamp, etag, created, seen, number, expires_ms = outcome
+    dot, stamp, etag, created, seen, number, expires_ms, is_unrecorded = outcome
     is_put = isinstance(write, Write) and write.value is not None
     return WrittenAnswer(
         status=200 if number is not None else 201 if created and is_put else 204,
         number=UNSET if number is None else number,
         expires_ms=expires_ms or UNSET,
+        unrecorded=is_unrecorded or UNSET,
         etag=f'"{etag}"' if etag else UNSET,
         stamp=format_stamp(stamp),
         dot=str(dot),

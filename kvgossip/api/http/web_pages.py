@@ -62,6 +62,7 @@ ANSWER_HEADERS = (
     "Kv-Session",
     "Kv-Copies",
     "Kv-Hint",
+    "Kv-Unrecorded",
     "Kv-Clock-Correction",
     "Retry-After",
     "Allow",

@@ -44,17 +44,17 @@ def describe_with_values(secret: ClusterSecret, view: View) -> dict[str, Json]:
         item = {"kind": kind_of(key).name.lower(), **names_of(key)}
         if key[0] == Kind.SET:
             return item | _expiry_of(value)
-        return item | ({"type": value.content_type} if value.content_type else {}) | _content_of(value)
+        return item | ({"type": value.content_type} if value.content_type else {}) | content_of(value)
     item = describe(view)
     if context is None:
-        return item | _content_of(value)
+        return item | content_of(value)
     if view.size > ENTRY_BYTES_MAX:
         return item | {"problem": problem_document(Problem.ENTRY_TOO_LARGE, TOO_LARGE)}
     item["values"] = [
         {
             "type": one.value.content_type or DEFAULT_CONTENT_TYPE,
             "dot": str(one.dot),
-            **_content_of(one.value),
+            **content_of(one.value),
         }
         for one in sorted(view.siblings, key=lambda sibling: sibling.stamp)
         if one.value is not None
@@ -62,7 +62,7 @@ def describe_with_values(secret: ClusterSecret, view: View) -> dict[str, Json]:
     return item | {"context": encode_context(secret, key, context)}
 
 
-def _content_of(value: Value) -> dict[str, Json]:
+def content_of(value: Value) -> dict[str, Json]:
     try:
         return {"value": value.body.decode(), **_expiry_of(value)}
     except UnicodeDecodeError:

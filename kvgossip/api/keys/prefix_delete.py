@@ -26,4 +26,5 @@ async def delete(caller: Caller, request: Request, prefix: Key, query: Query) ->
             raise ProblemError(Problem.BAD_PRECONDITION, detail)
     request.connection.stop_with_client()
     done = await ranges.delete_range(caller, ranges.scan_keys(caller, kind, name_of(prefix)))
-    return json_line({"deleted": done.deleted, "kept": done.kept})
+    unrecorded = {"unrecorded": done.unrecorded} if done.unrecorded else {}
+    return json_line({"deleted": done.deleted, "kept": done.kept, **unrecorded})

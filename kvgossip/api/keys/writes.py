@@ -51,6 +51,8 @@ def answer_write(caller: Caller, key: Key, written: Written, status: int, body: 
     lines = version_lines(written.etag, written.stamp, written.dot, written.expires_ms)
     if written.context is not None:
         lines += f"Kv-Context: {encode_context(caller.node.secret, key, written.context)}\r\n"
+    if written.is_unrecorded:
+        lines += "Kv-Unrecorded: true\r\n"
     answer = Answer(status, lines, body)
     answer.dot = written.dot
     return answer

@@ -54,13 +54,14 @@ class Data:
     handler: Callable[[Caller, Request, Key, Query], Awaitable[Response]]
     scope: Scope = Scope.NONE
     kind: Kind = Kind.KV
+    can_watch: bool = True
 
     async def answer(
         self, service: Service, route: Route, request: Request, rest: str, text: str
     ) -> Response:
         permit, is_read = permit_of(request), route.method in READING
         key, query = self._read_target(route, request, rest, text, permit)
-        if query and is_read and self.scope is not Scope.NONE:
+        if query and is_read and self.can_watch and self.scope is not Scope.NONE:
             if watch.is_wanted(query, also=(NAMES[self.kind],) if self.scope is Scope.COLLECTION else ()):
                 return await watch.answer(Caller(service.node, permit), request, key, query, not rest)
             if self.scope is Scope.KEY:

@@ -24,7 +24,8 @@ from kvgossip.model.ids import Kind
 VERSION = ("ETag", "Kv-Stamp", "Kv-Dot")
 _CONTEXT = (*VERSION, "Kv-Context")
 _CHANGED = (*VERSION, "Kv-Expires", "Kv-Copies")
-WRITTEN, _MV_WRITTEN = (*VERSION, "Kv-Copies", "Kv-Hint"), (*_CONTEXT, "Kv-Copies", "Kv-Hint")
+WRITTEN = (*VERSION, "Kv-Copies", "Kv-Hint", "Kv-Unrecorded")
+_MV_WRITTEN = (*WRITTEN, "Kv-Context")
 _SHOWN_MV = (*_CONTEXT, "Kv-Expires")
 
 _CONDITIONS = ("If-Match", "If-None-Match")

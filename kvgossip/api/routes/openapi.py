@@ -44,7 +44,7 @@ _CONNECTION = (
 """The problems that any request may be answered with."""
 _OF_ACCOUNTS = (Problem.UNKNOWN_ACCOUNT, Problem.TOO_MANY_GUESSES, Problem.UNKNOWN_HOST)
 _IN_PATH = re.compile(r"{(\w+)}")
-_IS_OF_KEYS = re.compile(r"/v1/(kv|mv|set|map|keys|batch)\b")
+_IS_OF_KEYS = re.compile(r"/v1/(kv|mv|set|map|keys|batch|history|revert)\b")
 _OF_MANY = {"GET": "list", "HEAD": "headOfList", "DELETE": "deleteMany"}
 """What the methods do with ``/v1/kv`` and its like."""
 
@@ -60,7 +60,7 @@ def document(routes: Iterable[Route]) -> dict[str, Json]:
             "version": kvgossip.__version__,
             "description": (
                 "The HTTP API of kvgossip, an eventually consistent, leaderless key-value store built on"
-                " CRDTs. See docs/HTTP.md, docs/TYPES.md and docs/OPERATORS-API.md."
+                " CRDTs. See docs/HTTP.md, docs/TYPES.md, docs/HISTORY.md and docs/OPERATORS-API.md."
             ),
         },
         "paths": paths,
@@ -77,6 +77,8 @@ def name_of(route: Route) -> str:
     words = re.findall(r"[a-z]+", _IN_PATH.sub("", route.path.removeprefix("/v1")))
     is_of_many = route.path in ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map")
     method = _OF_MANY[route.method] if is_of_many else route.method.lower()
+    if re.fullmatch(r"/v1/(history|revert)/[km]v", route.path):
+        words.append("prefix")
     return method + "".join(word.capitalize() for word in words)
 
 

@@ -10,11 +10,15 @@ from kvgossip.api.keys.watch import WAIT_S_MAX
 from kvgossip.api.operators.faults import FOR_S_MAX
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.model.aggregate import METRICS
+from kvgossip.model.history.policy import VERSIONS_DEFAULT, VERSIONS_MAX
+from kvgossip.model.history.record import Source
 from kvgossip.model.member import NODE_NAME_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX
 from kvgossip.node.contract.status import LagReason
+from kvgossip.node.history.reading import State
 from kvgossip.service.browsing import FOLDER
 from kvgossip.service.caller import STALENESS_S_MAX
 from kvgossip.service.changes import TTL_S_MAX
+from kvgossip.service.history.revert_plan import Action
 
 _STRING: Json = {"type": "string"}
 _FLAG: Json = {"type": "boolean"}
@@ -41,6 +45,7 @@ HEADERS: Mapping[str, Json] = {
     "Kv-Session": _header("The session token. Send it with your next request"),
     "Kv-Copies": _header("The number of nodes that have the write, and the cluster size", "^[0-9]+/[0-9]+$"),
     "Kv-Hint": _header("A warning that the PUT stored a whole multipart form, as sent by `curl -F`"),
+    "Kv-Unrecorded": _header("Present if the key has a history, but this write is missing from it", "^true$"),
     "Set-Cookie": _header("The session token, if the request sent it as a cookie", "^kv-session="),
     "Kv-Deleted": _header("Present if the key was deleted", "^true$"),
     "Kv-Expires": _header("The expiry time, in milliseconds since the Unix epoch", "^[0-9]+$"),
@@ -133,7 +138,25 @@ PARAMETERS: Mapping[str, Json] = {
     "keys": _query("keys", "Return only the key names, without size, type and version", _FLAG),
     "values": _query("values", "Include the values", _FLAG),
     "count": _query("count", "Return only the number of keys or elements", _FLAG),
-    "conflicts": _query("conflicts", "Return only keys that have more than one value", _FLAG),
+    "conflicts": _query(
+        "conflicts",
+        "Return only keys that have more than one value or, in a history, the writes that lost",
+        _FLAG,
+    ),
+    "keep": _query(
+        "keep", "How long a version is kept after it was replaced, such as `30d`, or `off`", _STRING
+    ),
+    "versions": _query(
+        "versions",
+        "The maximum number of versions per key",
+        {"type": "integer", "minimum": 1, "maximum": VERSIONS_MAX, "default": VERSIONS_DEFAULT},
+    ),
+    "version": _query("version", "Return the value of this version", _STRING),
+    "since": _query("since", "Return only versions since this RFC 3339 time, or this long ago", _STRING),
+    "to": _query(
+        "to", "An RFC 3339 time, a duration that counts back from now or, for one key, a version", _STRING
+    ),
+    "dry-run": _query("dry-run", "Report what would be done, and change nothing", _FLAG),
     "after": _query(
         "after",
         "Also return the recent updates whose sequence number is greater than this",
@@ -217,6 +240,8 @@ def _object(required: dict[str, Json], **optional: Json) -> Json:
 _INTEGER: Json = {"type": "integer"}
 _STRINGS: Json = {"type": "array", "items": _STRING}
 _CURSOR: Json = {"type": ["string", "null"]}
+_OPTIONAL_STRING = _CURSOR
+_POLICY: Json = {"anyOf": [{"$ref": "#/components/schemas/Policy"}, {"type": "null"}]}
 _NUMBER: Json = {"type": "number"}
 _MEASURED: Json = {"type": ["number", "null"]}
 """A number that this node may not have measured."""
@@ -282,7 +307,58 @@ SCHEMAS: Mapping[str, Json] = {
     "Changed": _object({"added": _INTEGER, "removed": _INTEGER}),
     "SetMembers": _object({}, members=_STRINGS, cursor=_CURSOR, count=_INTEGER),
     "Fields": _object({}, fields={"type": "object"}, cursor=_CURSOR, count=_INTEGER, sum=_INTEGER),
-    "Deleted": _object({"deleted": _INTEGER, "kept": _INTEGER}),
+    "Deleted": _object({"deleted": _INTEGER, "kept": _INTEGER}, unrecorded=_INTEGER),
+    "Policy": _object(
+        {
+            "kind": {"enum": ["kv", "mv"]},
+            "prefix": _STRING,
+            **dict.fromkeys(("keep_ms", "versions", "since_ms"), _INTEGER),
+        }
+    ),
+    "Policies": _object({"policies": {"type": "array", "items": {"$ref": "#/components/schemas/Policy"}}}),
+    "PolicySet": _object({"policy": _POLICY}),
+    "Purged": _object({"key": _STRING, "purged_until_ms": _INTEGER}),
+    "Versions": _object(
+        {
+            "versions": {"type": "array", "items": {"$ref": "#/components/schemas/Version"}},
+            "policy": _POLICY,
+            "since": _OPTIONAL_STRING,
+            "cursor": _CURSOR,
+        }
+    ),
+    "Version": _object(
+        {
+            **dict.fromkeys(("key", "version", "stamp"), _STRING),
+            "time_ms": _INTEGER,
+            "state": {"enum": [state.value for state in State]},
+            "source": {"enum": [source.name.lower() for source in Source]},
+            "node": _OPTIONAL_STRING,
+            "account": _OPTIONAL_STRING,
+            "parents": _STRINGS,
+            "deleted": _FLAG,
+        },
+        lost_to=_STRING,
+        type=_STRING,
+        size=_INTEGER,
+        purged=_FLAG,
+        **_CONTENT,
+    ),
+    "Reverted": _object(
+        {
+            "to": _OPTIONAL_STRING,
+            "keys": {
+                "type": "array",
+                "items": _object(
+                    {"key": _STRING, "action": {"enum": [one.value for one in Action]}, "versions": _STRINGS},
+                    unrecorded=_FLAG,
+                ),
+            },
+            "unsynchronized": _STRINGS,
+            "not_covered": {"type": "array", "items": _object({"kind": _STRING, "key": _STRING})},
+            "is_beyond_retention": _FLAG,
+            "cursor": _CURSOR,
+        }
+    ),
     "Status": _object(
         {
             "node": _STRING,

@@ -13,6 +13,7 @@ from kvgossip.api.http.request import Request
 from kvgossip.api.routes import openapi
 from kvgossip.api.routes.adapters import plain
 from kvgossip.api.routes.of_collections import OF_COLLECTIONS
+from kvgossip.api.routes.of_history import OF_HISTORY
 from kvgossip.api.routes.of_keys import OF_KEYS
 from kvgossip.api.routes.of_operators import OF_OPERATORS
 from kvgossip.api.routes.of_pages import OF_PAGES
@@ -41,6 +42,7 @@ def _description() -> bytes:
 TABLE: tuple[Route, ...] = (
     *OF_KEYS,
     *OF_COLLECTIONS,
+    *OF_HISTORY,
     *OF_OPERATORS,
     *OF_PAGES,
     *reading(

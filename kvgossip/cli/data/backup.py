@@ -86,9 +86,10 @@ def _verify(name: str) -> None:
     elements = (
         f" {counted(content.element_count, 'element')} of sets and maps," if content.element_count else ""
     )
+    records = f" {counted(content.record_count, 'history record')};" if content.record_count else ""
     print(
         f"{counted(content.kv_count, 'kv key')}, {counted(content.mv_count, 'mv key')},{elements}"
-        f" {content.deleted_count:,} deleted or expired; {counted(content.member_count, 'member')};"
+        f" {content.deleted_count:,} deleted or expired;{records} {counted(content.member_count, 'member')};"
         f" {content.size:,} bytes"
     )
 

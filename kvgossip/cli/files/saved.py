@@ -12,7 +12,7 @@ from kvgossip.cli.terminal.output import note
 from kvgossip.errors import BackupError, EncodingError
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.entry import Entry
-from kvgossip.model.ids import Key, Kind, is_element, kind_of, name_of, whole_of
+from kvgossip.model.ids import OF_CLIENTS, Key, Kind, is_element, kind_of, name_of, whole_of
 from kvgossip.model.member_encoding import decode_member
 from kvgossip.model.tallies.end import End
 from kvgossip.model.tallies.end_row import EndRow
@@ -36,6 +36,8 @@ class Content:
     deleted_count: int = 0
     """Keys without a value: they were deleted, or had expired."""
     member_count: int = 0
+    record_count: int = 0
+    """Of the history."""
 
 
 class ValuesOf:
@@ -47,10 +49,10 @@ class ValuesOf:
         self._end: End | None = None
 
     def __call__(self, key: Key, entry: Entry) -> tuple[Value, ...]:
-        """None of an end or a receipt, which are nobody's values."""
+        """None of an end, a receipt or a row of the history, which are nobody's values."""
         if isinstance(entry, EndRow):
             self._whole, self._end = key, entry.end
-        if isinstance(entry, EndRow) or kind_of(key) is Kind.RECEIPT:
+        if isinstance(entry, EndRow) or kind_of(key) not in OF_CLIENTS:
             return ()
         end = self._end if is_element(key) and whole_of(key) == self._whole else None
         return tuple(view_of(key, entry, "", self._now_ms, end).values)
@@ -74,7 +76,9 @@ def verify(file: IO[bytes]) -> Content:
     values_of = ValuesOf(reader.about.taken_ms)
     for rows in checked_rows(reader):
         for key, _, entry in rows:
-            if kind_of(key) is Kind.RECEIPT or isinstance(entry, EndRow):
+            if kind_of(key) is Kind.RECORD:
+                content.record_count += bool(entry.live(reader.about.taken_ms))
+            elif kind_of(key) not in OF_CLIENTS or isinstance(entry, EndRow):
                 values_of(key, entry)
             elif not values_of(key, entry):
                 content.deleted_count += 1

@@ -159,8 +159,7 @@ class Keyspace:
         """
         assert self._transaction is not None, "only a transaction can write"
         caller = self.caller
-        for change in changes if caller.permit.is_limited else ():
-            caller.permit.demand_key(Act.WRITE, change.key)
+        changes = caller.permit.authorize(changes)
         self.cost += WRITE_COST * len(changes)
         outcomes = self._transaction.write(changes)
         if len(outcomes) == 1 and isinstance(only := outcomes[0], Written):

@@ -1,0 +1,1 @@
+"""The endpoints for the history of keys: policies, versions, purges and reverts."""

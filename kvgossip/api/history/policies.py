@@ -1,0 +1,51 @@
+"""``GET /v1/history`` lists the policies, ``PUT /v1/history/KIND`` sets one, and ``DELETE`` purges a key."""
+
+from kvgossip.api.access import note_details
+from kvgossip.api.http.answer import Answer, Json, json_line
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.query import Query
+from kvgossip.api.http.request import Request
+from kvgossip.model.history.policy import Policy
+from kvgossip.model.ids import Key, Kind, kind_of, name_of
+from kvgossip.model.rights import Act
+from kvgossip.model.stamp import stamp_ms
+from kvgossip.service.caller import Caller
+from kvgossip.service.history import policies
+
+PARAMETERS = ("prefix", "keep", "versions")
+
+
+async def get(caller: Caller, request: Request, _: Key, query: Query) -> Answer:
+    return json_line({"policies": [policy_json(one) for one in policies.list_policies(caller)]})
+
+
+async def put(kind: Kind, caller: Caller, request: Request, _: Key, query: Query) -> Answer:
+    caller.permit.demand((Act.OPERATE,))
+    if "prefix" not in query or "keep" not in query:
+        detail = (
+            "prefix and keep are required, as in ?prefix=config/&keep=30d; an empty prefix covers all keys"
+        )
+        raise ProblemError(Problem.BAD_PARAMETER, detail)
+    prefix = policies.prefix_key(kind, query["prefix"].encode())
+    await policies.set_policy(caller, prefix, query["keep"], query.get("versions"))
+    note_details(request, **query)
+    return json_line({"policy": policy_json(policies.find_policy(caller, prefix))})
+
+
+async def purge(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
+    written = await policies.purge(caller, key)
+    answer = json_line({"key": name_of(key).decode(), "purged_until_ms": stamp_ms(written.stamp)})
+    answer.dot = written.dot
+    return answer
+
+
+def policy_json(policy: Policy | None) -> Json:
+    if policy is None:
+        return None
+    return {
+        "kind": kind_of(policy.prefix).name.lower(),
+        "prefix": name_of(policy.prefix).decode(),
+        "keep_ms": policy.retention.keep_ms,
+        "versions": policy.retention.versions_max,
+        "since_ms": policy.since_ms,
+    }

@@ -1,0 +1,106 @@
+"""``GET /v1/history/KIND/KEY`` and ``/v1/history/KIND?prefix=``: the versions of a key, or of many."""
+
+import asyncio
+import json
+from collections.abc import Sequence
+
+from kvgossip.api.history.policies import policy_json
+from kvgossip.api.http.answer import Answer, Json
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.query import Query, read_flag
+from kvgossip.api.http.request import Request
+from kvgossip.api.keys.items import content_of
+from kvgossip.api.keys.listing import read_limit
+from kvgossip.api.keys.writes import version_lines
+from kvgossip.model.history.record import Source
+from kvgossip.model.ids import Key, Kind, kind_of, name_of
+from kvgossip.model.stamp import format_stamp, stamp_ms
+from kvgossip.model.value import DEFAULT_CONTENT_TYPE
+from kvgossip.node.history.reading import INLINE_BYTES_MAX, Version
+from kvgossip.node.reading.content_type import shown_type
+from kvgossip.service.caller import Caller
+from kvgossip.service.history import policies, versions
+from kvgossip.service.history.times import format_time
+from kvgossip.service.ranges import PAGE_VALUES_BYTES_MAX
+
+OF_KEY = ("since", "conflicts", "version")
+OF_PREFIX = ("prefix", "since", "conflicts", "limit", "cursor")
+ENCODED_TOGETHER = 128
+
+
+async def get(caller: Caller, request: Request, key: Key, query: Query) -> Answer:
+    selection = _read_selection(caller, key, query)
+    if "version" in query and selection != versions.Selection():
+        raise ProblemError(Problem.BAD_PARAMETER, "version selects one version; remove since and conflicts")
+    found = (await versions.read_history(caller, key)).versions
+    if "version" not in query:
+        return await _page(caller, key, [(key, one) for one in selection.apply(found)], selection, None)
+    version = versions.find_version(found, query["version"])
+    value, (stamp, dot) = versions.value_of(caller, key, version), version.record.id
+    lines = version_lines("", stamp, dot, value.expires_ms)
+    return Answer(200, f"{lines}Content-Type: {shown_type(value)}\r\n", value.body)
+
+
+async def get_many(caller: Caller, request: Request, prefix: Key, query: Query) -> Answer:
+    selection = _read_selection(caller, prefix, query)
+    found, cursor = await versions.read_page(
+        caller, prefix, selection, query.get("cursor"), read_limit(query)
+    )
+    return await _page(caller, prefix, found, selection, cursor)
+
+
+def _read_selection(caller: Caller, key: Key, query: Query) -> versions.Selection:
+    only_conflicts = read_flag(query, "conflicts")
+    if only_conflicts and kind_of(key) is Kind.MV:
+        detail = "an mv key loses no write; /v1/mv?conflicts lists the keys that have concurrent values"
+        raise ProblemError(Problem.BAD_PARAMETER, detail)
+    return versions.select(caller, query.get("since"), only_conflicts=only_conflicts)
+
+
+async def _page(
+    caller: Caller,
+    key: Key,
+    found: Sequence[tuple[Key, Version]],
+    selection: versions.Selection,
+    cursor: str | None,
+) -> Answer:
+    """The versions are encoded in parts, because one key may have thousands."""
+    encoded, values_bytes = [], 0
+    for index, (one_key, version) in enumerate(found, start=1):
+        has_value = version.size <= INLINE_BYTES_MAX and values_bytes < PAGE_VALUES_BYTES_MAX
+        values_bytes += version.size * has_value
+        encoded.append(json.dumps(_describe(one_key, version, has_value=has_value)))
+        if index % ENCODED_TOGETHER == 0:
+            await asyncio.sleep(0)
+    since = format_time(selection.since_ms) if selection.since_ms else None
+    rest = json.dumps(
+        {"policy": policy_json(policies.find_policy(caller, key)), "since": since, "cursor": cursor}
+    )
+    body = f'{{"versions": [{", ".join(encoded)}], {rest[1:]}\n'
+    return Answer(200, {"Content-Type": "application/json"}, body.encode())
+
+
+def _describe(key: Key, version: Version, *, has_value: bool) -> Json:
+    record, value = version.record, version.record.value
+    is_by_write = record.source is Source.WRITE
+    item: dict[str, Json] = {
+        "key": name_of(key).decode(),
+        "version": str(record.id.dot),
+        "time_ms": stamp_ms(record.id.stamp),
+        "stamp": format_stamp(record.id.stamp),
+        "state": version.state.value,
+        "source": record.source.name.lower(),
+        "node": record.node if is_by_write else None,
+        "account": record.account or None,
+        "parents": [str(parent.id.dot) for parent in record.parents],
+        "deleted": value is None,
+    }
+    if version.lost_to is not None:
+        item["lost_to"] = str(version.lost_to)
+    if value is None:
+        return item
+    item["type"] = value.content_type or DEFAULT_CONTENT_TYPE
+    expiry = {"expires_ms": value.expires_ms} if value.expires_ms else {}
+    if record.is_purged:
+        return {**item, "purged": True, **expiry}
+    return {**item, "size": version.size, **(content_of(value) if has_value else expiry)}

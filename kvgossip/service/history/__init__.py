@@ -1,0 +1,1 @@
+"""The operations on the history of keys: policies, listings of versions, and reverts."""

@@ -1,0 +1,80 @@
+"""Switches history on and off for a prefix, lists the policies, and purges a key."""
+
+from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_DEFAULT, VERSIONS_MAX, Policy
+from kvgossip.model.ids import Key, Kind, make_key
+from kvgossip.model.rights import Act
+from kvgossip.node.contract.results import Written
+from kvgossip.node.writing.changes import Purge, SetPolicy
+from kvgossip.service import operations
+from kvgossip.service.caller import Caller
+from kvgossip.service.changes import TTL_S_MAX
+from kvgossip.service.duration import parse_duration_ms
+from kvgossip.service.errors import OperationError, Reason
+
+OFF = "off"
+KEEP_MS_MIN = 1_000
+
+
+def prefix_key(kind: Kind, prefix: bytes) -> Key:
+    """Raises ``KvGossipError`` for a prefix that no key can have."""
+    return make_key(kind, prefix) if prefix else Key(bytes([kind]))
+
+
+def list_policies(caller: Caller) -> list[Policy]:
+    """The policies that concern a key which the caller may read, or all for an observer."""
+    permit = caller.permit
+    policies = caller.node.replica.history_policies.by_prefix.values()
+    return [one for one in policies if permit.rights.may_observe or permit.readable(one.prefix[1:])]
+
+
+def find_policy(caller: Caller, key: Key) -> Policy | None:
+    """The policy under which writes of a key, or of all keys with a prefix, are recorded."""
+    return caller.node.replica.history_policies.find(key)
+
+
+async def set_policy(caller: Caller, prefix: Key, keep: str, versions: str | None) -> None:
+    """Without ``versions``, a policy that is changed keeps its limit. Raises ``KvGossipError``."""
+    caller.permit.demand((Act.OPERATE,))
+    policies = caller.node.replica.history_policies.by_prefix
+    keep_ms, old = _parse_keep_ms(keep), policies.get(prefix)
+    if keep_ms and old is None and len(policies) >= POLICIES_MAX:
+        raise OperationError(
+            Reason.BAD_PARAMETER,
+            f"there are already {POLICIES_MAX} history policies; cover several of them with a shorter prefix",
+            limit="history_policies_max",
+            limit_value=POLICIES_MAX,
+        )
+    versions_max = VERSIONS_DEFAULT if old is None else old.retention.versions_max
+    if versions is not None:
+        versions_max = _parse_versions(versions)
+    await operations.write(caller, SetPolicy(prefix, keep_ms, versions_max))
+
+
+async def purge(caller: Caller, key: Key) -> Written:
+    """Blank every value in the history of a key, on all nodes. The key itself stays as it is."""
+    written = await operations.write(caller, Purge(key))
+    assert written is not None
+    return written
+
+
+def _parse_keep_ms(text: str) -> int:
+    keep_ms = 0 if text == OFF else parse_duration_ms(text)
+    if keep_ms is None or not (text == OFF or KEEP_MS_MIN <= keep_ms <= TTL_S_MAX * 1_000):
+        raise OperationError(
+            Reason.BAD_PARAMETER,
+            "keep must be a duration from one second to ten years, such as 12h or 30d, or off",
+            limit="keep_s_max",
+            limit_value=TTL_S_MAX,
+        )
+    return keep_ms
+
+
+def _parse_versions(text: str) -> int:
+    if text.isascii() and text.isdigit() and len(text) < 10 and 0 < int(text) <= VERSIONS_MAX:
+        return int(text)
+    raise OperationError(
+        Reason.BAD_PARAMETER,
+        f"versions must be an integer from 1 to {VERSIONS_MAX}",
+        limit="versions_max",
+        limit_value=VERSIONS_MAX,
+    )

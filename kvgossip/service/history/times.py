@@ -1,0 +1,29 @@
+"""A point in time as people write it: RFC 3339, or a duration that counts back from now."""
+
+import re
+from datetime import UTC, datetime, timedelta
+
+from kvgossip.service.duration import parse_duration_ms
+
+_RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d(:\d\d(\.\d{1,9})?)?([Zz]|[+ -]\d\d:\d\d)", re.ASCII)
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_MS = timedelta(milliseconds=1)
+FORMS = "a duration such as 10m or 2d, or an RFC 3339 time such as 2026-12-26T10:04:11Z"
+
+
+def parse_time_ms(text: str, wall_ms: int) -> int | None:
+    """None if ``text`` is no time. A space stands for the plus of an offset, as a query string decodes it."""
+    ago_ms = parse_duration_ms(text)
+    if ago_ms is not None:
+        return max(wall_ms - ago_ms, 0)
+    if not _RFC_3339.fullmatch(text):
+        return None
+    try:
+        moment = datetime.fromisoformat(re.sub(r" (?=\d\d:\d\d$)", "+", text.upper()))
+    except ValueError:
+        return None
+    return max((moment - _EPOCH) // _MS, 0)
+
+
+def format_time(wall_ms: int) -> str:
+    return (_EPOCH + wall_ms * _MS).isoformat(timespec="milliseconds").replace("+00:00", "Z")

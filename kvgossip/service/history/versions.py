@@ -1,0 +1,140 @@
+"""Reads the versions of a key, or of the keys with a prefix, from this node alone."""
+
+import asyncio
+import re
+from collections.abc import Sequence
+from time import monotonic
+from typing import NamedTuple
+
+from kvgossip.model.history.record import key_of, records_of, records_under
+from kvgossip.model.ids import Key
+from kvgossip.model.rights import Act
+from kvgossip.model.stamp import stamp_ms
+from kvgossip.model.value import Value
+from kvgossip.node.history.reading import HistoryReader, State, Version, read_value
+from kvgossip.node.reading.scan import STEP_BYTES
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.history.policies import find_policy
+from kvgossip.service.history.times import FORMS, parse_time_ms
+from kvgossip.service.ranges import decode_cursor, encode_cursor
+
+PAGE_S = 0.5
+"""A page ends with the key that it is reading after this time."""
+_VERSION = re.compile(r"([0-9a-f]{4,16})(?:…|\.\.\.)?-([1-9][0-9]{0,19})")
+"""A dot, whose writer ID may be cut short as in the table of ``kvgossip history``."""
+
+
+class KeyHistory(NamedTuple):
+    reader: HistoryReader
+    versions: list[Version]
+    """Newest first."""
+
+
+class Selection(NamedTuple):
+    """Which versions a listing returns."""
+
+    since_ms: int = 0
+    only_conflicts: bool = False
+
+    def apply(self, versions: Sequence[Version]) -> list[Version]:
+        return [
+            one
+            for one in versions
+            if stamp_ms(one.record.id.stamp) >= self.since_ms
+            if one.state is State.LOST or not self.only_conflicts
+        ]
+
+
+class RecordedKeys:
+    """The keys with a prefix that have records and that the caller may read, from a ``position`` on."""
+
+    def __init__(self, caller: Caller, prefix: Key, position: Key | None) -> None:
+        low, high = records_under(prefix)
+        if position is not None and not low <= position <= high:
+            detail = "the cursor belongs to another listing; send it with the same prefix as before"
+            raise OperationError(Reason.BAD_CURSOR, detail)
+        self.position = position or low
+        self._caller = caller
+        self._ranges = [records_under(Key(prefix[:1] + one)) for one in caller.permit.readable(prefix[1:])]
+
+    def take(self) -> Key | None:
+        """The next key; None after the last one. Raises ``CorruptRowError``."""
+        scan = self._caller.node.replica.scan_bytes
+        for low, high in self._ranges:
+            start = max(low, self.position)
+            rows = scan(start, high, rows_max=1, bytes_max=STEP_BYTES) if start < high else ()
+            if rows:
+                key = key_of(rows[0][0])
+                self.position = records_of(key)[1]
+                return key
+        return None
+
+
+def select(caller: Caller, since: str | None, *, only_conflicts: bool) -> Selection:
+    """Raises ``OperationError``."""
+    since_ms = 0 if since is None else parse_time_ms(since, caller.wall_ms())
+    if since_ms is None:
+        raise OperationError(Reason.BAD_PARAMETER, f"since must be {FORMS}")
+    return Selection(since_ms, only_conflicts)
+
+
+async def read_history(caller: Caller, key: Key) -> KeyHistory:
+    """Raises ``KvGossipError``."""
+    caller.permit.demand_key(Act.READ, key)
+    reader = HistoryReader(caller.node.replica, key, find_policy(caller, key), caller.wall_ms())
+    while not reader.is_done:
+        caller.check()
+        reader.step()
+        await asyncio.sleep(0)
+    caller.note(reader.view.dots())
+    return KeyHistory(reader, reader.finish())
+
+
+async def read_page(
+    caller: Caller, prefix: Key, selection: Selection, cursor: str | None, limit: int
+) -> tuple[list[tuple[Key, Version]], str | None]:
+    """Return the versions of whole keys, until there are ``limit``, and a cursor if more may follow."""
+    keys = RecordedKeys(caller, prefix, decode_cursor(cursor, reverse=False) if cursor else None)
+    found, until_s = list[tuple[Key, Version]](), monotonic() + PAGE_S
+    while (key := keys.take()) is not None:
+        reader, versions = await read_history(caller, key)
+        found += [(key, one) for one in selection.apply(versions) if reader.has_records]
+        if len(found) >= limit or monotonic() >= until_s:
+            return found, encode_cursor(keys.position, reverse=False)
+    return found, None
+
+
+def is_version(text: str) -> bool:
+    return _VERSION.fullmatch(text) is not None
+
+
+def find_version(versions: Sequence[Version], text: str) -> Version:
+    """Raises ``OperationError`` unless ``text`` names exactly one of them."""
+    named = _VERSION.fullmatch(text)
+    if named is None:
+        raise OperationError(Reason.BAD_PARAMETER, "a version has the form 31c9f0a2b7d84e15-88, or 31c9-88")
+    found = [
+        one
+        for one in versions
+        if one.record.id.dot.counter == int(named[2]) and str(one.record.id.dot).startswith(named[1])
+    ]
+    if len(found) > 1:
+        candidates = " or ".join(str(one.record.id.dot) for one in found[:4])
+        raise OperationError(Reason.BAD_PARAMETER, f"{text} is ambiguous; write {candidates}")
+    if not found:
+        raise OperationError(
+            Reason.UNKNOWN_VERSION,
+            f"the history of this key has no version {text} on this node; it may belong to another key, or"
+            " its record has expired or not arrived yet",
+        )
+    return found[0]
+
+
+def value_of(caller: Caller, key: Key, version: Version) -> Value:
+    """The whole value of a version. Raises ``OperationError`` if it has none."""
+    value = read_value(caller.node.replica, key, version, caller.wall_ms())
+    if value is None:
+        why = "is a delete, so it has no value" if version.record.value is None else "has been purged"
+        raise OperationError(Reason.NO_VERSION_VALUE, f"version {version.record.id.dot} {why}")
+    return value
