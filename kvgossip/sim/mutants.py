@@ -4,6 +4,7 @@ The first six are the ones that every store of this kind should fear; the others
 code names. A line that changes takes its mutant along: a test asserts that each text is still there, once.
 """
 
+from kvgossip.sim.history.mutants import HISTORY_MUTANTS
 from kvgossip.sim.members.mutants import MEMBER_MUTANTS
 from kvgossip.sim.tallies.mutants import TALLY_MUTANTS
 from kvgossip.sim.world.mutant import Mutant, MutantError
@@ -499,6 +500,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "Invariants",
     ),
     *TALLY_MUTANTS,
+    *HISTORY_MUTANTS,
     *MEMBER_MUTANTS,
 )
 

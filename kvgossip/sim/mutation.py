@@ -17,9 +17,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvgossip.sim.history.mutants import EXPERIMENT as HISTORY
 from kvgossip.sim.members.hunting import run as run_members
 from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.run import run_seed
+from kvgossip.sim.run import Case, run_case
 from kvgossip.sim.tallies import hunting as tallies
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
@@ -55,8 +56,10 @@ def hunt(experiment: str | None, seeds: int, first: int) -> None:
     for seed in range(first, first + seeds):
         if experiment in tallies.EXPERIMENTS:
             violation = tallies.run(experiment, seed)
+        elif experiment is None or experiment == HISTORY:
+            violation = run_case(Case(seed, has_history=experiment == HISTORY)).violation
         else:
-            violation = (run_seed(seed) if experiment is None else run_members(experiment, seed)).violation
+            violation = run_members(experiment, seed).violation
         if violation is not None:
             print(json.dumps([seed, violation.promise]))
             return
@@ -104,7 +107,8 @@ def table(results: list[Caught]) -> str:
         "",
         "To reproduce a row, run `kvgossip sim check --mutant NAME --first SEED --seeds 1`. If the row names",
         "an experiment in parentheses, use `sim members EXPERIMENT` or `sim tallies EXPERIMENT` instead of",
-        "`sim check`. Mutant names use the terms of the code (see the [glossary](../GLOSSARY.md)).",
+        "`sim check`, and for `history` add `--history`. Mutant names use the terms of the code (see the",
+        "[glossary](../GLOSSARY.md)).",
         "",
         "| mutant | file | caught by | seed | seconds |",
         "|---|---|---|---|---|",

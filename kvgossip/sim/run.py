@@ -11,7 +11,7 @@ transfers. A ``Case`` is a seed, or a part of it with fewer faults, clients or w
 
 import traceback
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
@@ -63,6 +63,7 @@ from kvgossip.sim.faults.plan import (
 )
 from kvgossip.sim.faults.siege import Siege
 from kvgossip.sim.faults.storms import RUN_US, WORK_US, draw_storms
+from kvgossip.sim.history.historian import WALK_INTERVAL_MS, Historian
 from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.cluster import Cluster
@@ -125,6 +126,8 @@ VISITOR_COUNT = 2
 READER_COUNT = 8
 WATCHED_US_MAX = 30 * SECOND
 STEP_US = 250 * MS
+CLEANUP_STEP_US = 5 * SECOND
+"""How often the end of a cleanup is looked for. That takes a scan of all history records."""
 INVARIANTS_US = 10 * SECOND
 """How often the invariants of every node and its store are checked."""
 
@@ -140,6 +143,7 @@ class Case:
     nodes: int | None = None
     zones: int | None = None
     """How many zones the run starts with; 0 for none."""
+    has_history: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +188,10 @@ class Report:
     """The same for all nodes, from the heal of all."""
     crossings: float | None = None
     """How often a write in steady state crossed into each other zone, on average. None without zones."""
+    recorded_count: int = 0
+    """Acknowledged writes that had to be in the history."""
+    lost_count: int = 0
+    """Writes that the history had to report as lost in the end."""
 
 
 def run_seed(seed: int, write_trace: Callable[[str], None] | None = None) -> Report:
@@ -210,6 +218,8 @@ class Simulation:
         count = rng.choice(NODE_COUNTS)
         self._seeds = [address_of(i) for i in range(SEEDS)]
         self._tuning = _draw_tuning(rng)
+        if case.has_history:
+            self._tuning = replace(self._tuning, history_walk_interval_ms=WALK_INTERVAL_MS)
         self._wall_tick_ms = rng.choice((1, 16, 1_000))
         self._layout = draw_layout(self._rng("regions"), case.nodes or count, case.zones)
         self.cluster.network.line = None if self._layout is None else self._layout.line
@@ -235,6 +245,7 @@ class Simulation:
         self._watchers = Watchers(self.cluster, self._secret, self._rng, WATCHER_COUNT)
         self._accountants = Accountants(self.cluster, self._rng)
         self._archivists = Archivists(self.cluster, self._rng)
+        self._historian = Historian(self.cluster, self._rng, keys) if case.has_history else None
         self._visitors = Visitors(
             self.cluster,
             self._secret,
@@ -293,6 +304,8 @@ class Simulation:
         self._watchers.start()
         self._visitors.start()
         self._accountants.start()
+        if self._historian is not None:
+            self._historian.start()
         if any(window.kind is Fault.FORGET for window in self._windows):
             self._archivists.start()
         self._faults.schedule()
@@ -308,6 +321,8 @@ class Simulation:
         self._visitors.stop()
         self._accountants.stop()
         self._archivists.stop()
+        if self._historian is not None:
+            self._historian.stop()
         self._settle_core()
         self.healed_us = self._scheduler.now_us
         self._reads_us = self._time_reads(self.cluster.nodes)
@@ -317,10 +332,11 @@ class Simulation:
             write_steadily(self.cluster, self._keys, self._rng("steady writes"))
         self._scheduler.run_until(max(self._settled_us + QUIET_US, RUN_US))
         self._wait_for(self.cluster.nodes)  # they may just be forgetting something, one after the other
+        self._wait_for_cleanup()
         self._judge()
         if self._rng("space").random() < SPACE_SHARE:
             self._wait_for_space()
-        if self._case == Case(self._case.seed):
+        if self._case == Case(self._case.seed, has_history=self._case.has_history):
             self._check_shape()
 
     def _settle_core(self) -> None:
@@ -362,14 +378,22 @@ class Simulation:
             self._step()
         return True
 
+    def _wait_for_cleanup(self) -> None:
+        """Run on until the history is within its limits, or the time for that is up."""
+        end_us = self._scheduler.now_us + SETTLE_US_MAX
+        while self._historian and not self._historian.is_cleaned_up and self._scheduler.now_us < end_us:
+            self._scheduler.run_until(self._scheduler.now_us + CLEANUP_STEP_US)
+            self._wait_for(self.cluster.nodes)
+
     def _wait_for_space(self) -> None:
         """Run on until every tombstone and every expired value is forgotten, and judge again."""
         nodes = self.cluster.nodes
         end_us = self._scheduler.now_us + SPACE_US_MAX
-        while left := [found for node in nodes for found in self._left_at(node)]:
+        while left := next(filter(None, map(self._left_at, nodes)), None):
             if self._scheduler.now_us >= end_us:
                 raise Violation("SpaceComesBack", f"after a long quiet there still are {left}")
-            self._step()
+            for _ in range(1 if self._historian is None else CLEANUP_STEP_US // STEP_US):
+                self._step()
         self._wait_for(nodes)
         self._judge()
 
@@ -410,6 +434,8 @@ class Simulation:
                 checker.on_watched(watcher, target, held, states, wall_ms)
         for checker in self.cluster.checkers:
             checker.on_settled(states)
+        if self._historian is not None:
+            self._historian.read_all()
         answers: list[Checked] = []
         for _ in range(CHECKS_MAX):  # one may just be forgetting something: then an operator asks again
             answers.clear()
@@ -487,6 +513,8 @@ class Simulation:
             crossings=next(
                 (c.crossings for c in self.cluster.checkers if isinstance(c, WritesCrossOnce)), None
             ),
+            recorded_count=0 if self._historian is None else len(self._historian.completeness.recorded),
+            lost_count=0 if self._historian is None else len(self._historian.conflicts.lost),
         )
 
 

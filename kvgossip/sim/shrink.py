@@ -62,6 +62,8 @@ def shrink(report: Report, run: Callable[[Case], Report] = run_case, runs_max: i
 def command(case: Case) -> str:
     """The command that replays a case and prints every event."""
     parts = [f"kvgossip sim check --first {case.seed} --seeds 1"]
+    if case.has_history:
+        parts.append("--history")
     if case.windows is not None:
         parts.append(f"--windows {_numbers(case.windows)}")
     if case.clients is not None:

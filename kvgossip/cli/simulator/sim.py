@@ -58,6 +58,9 @@ def add_command(commands: Commands) -> None:
     )
     check.add_argument("--writes", type=int, metavar="N", help="the number of writes per client")
     check.add_argument(
+        "--history", action="store_true", help="switch history on in each run, and check its guarantees too"
+    )
+    check.add_argument(
         "--report", action="store_true", help=f"write the totals to {REPORT} and {RESULTS} during the run"
     )
     check.add_argument(
@@ -93,7 +96,7 @@ def add_command(commands: Commands) -> None:
 
 def run_check(arguments: argparse.Namespace) -> ExitCode:
     if arguments.mutant is not None:
-        return sim_jobs.run_mutated(arguments, "trace", "writes", "windows", "clients")
+        return sim_jobs.run_mutated(arguments, "trace", "writes", "windows", "clients", "history")
     from kvgossip.sim.totals import Totals
 
     totals, took_s, commits = Totals(), 0.0, dict[str, None]()
@@ -167,7 +170,13 @@ def _reports(arguments: argparse.Namespace, seeds: "Sequence[int]") -> "Iterator
     from kvgossip.sim.run import Case, run_case
 
     cases = [
-        Case(seed, windows=arguments.windows, clients=arguments.clients, writes_each=arguments.writes)
+        Case(
+            seed,
+            windows=arguments.windows,
+            clients=arguments.clients,
+            writes_each=arguments.writes,
+            has_history=arguments.history,
+        )
         for seed in seeds
     ]
     if arguments.trace or (arguments.jobs <= 1 and arguments.scheduler is None):
@@ -187,6 +196,7 @@ def _write_report(arguments: argparse.Namespace, totals: "Totals", commits: str,
     from kvgossip.sim.totals import page
 
     command = f"kvgossip sim check --first {arguments.first} --seeds {arguments.seeds} -j {arguments.jobs}"
+    command += " --history" * arguments.history
     where: dict[str, object] = {
         "date": datetime.now(UTC).strftime("%Y-%m-%d"),
         "commit": commits,
@@ -245,11 +255,12 @@ def _numbers(text: str) -> tuple[int, ...]:
 def _line(report: "Report") -> str:
     state = "ok    " if report.violation is None else "BROKEN"
     zones = f" in {report.zone_count} zones" if report.zone_count else ""
+    history = f" {report.recorded_count} recorded, {report.lost_count} lost," * report.case.has_history
     return (
         f"seed {report.case.seed} {state} {report.node_count} nodes{zones}, {report.operation_count} writes"
         f" ({report.concurrent_count} concurrent, {report.conditional_count} conditional,"
         f" {report.covering_delete_count} deletes of a value, {report.alone_count} on a node alone,"
-        f" {report.erased_count} erased), {report.read_count} reads,"
+        f" {report.erased_count} erased), {report.read_count} reads,{history}"
         f" {report.broken_exchange_count} exchanges broken; {_faults(report)};"
         f" {report.simulated_s:.0f} s simulated, a core of {report.core_count} converged in"
         f" {report.core_settled_s:.1f} s (reads agreed in {report.core_reads_s:.1f} s),"

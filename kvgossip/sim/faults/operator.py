@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 
-from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.ids import Address, ReplicaId, is_history
 from kvgossip.node.contract.identity import META_GENERATION, META_REPLICA
 from kvgossip.node.contract.results import Left
 from kvgossip.node.members.search import META_SEARCH, SearchRecord
@@ -67,7 +67,8 @@ class Operator:
         """Stop a node, and take some of its rows away. Its next start knows that rows are missing."""
         self._cluster.crash(node, is_power_loss=False)
         view = self._cluster.ledger.copy_disk(node.name)
-        lost = [key for key in sorted(view.rows) if rng.random() < share]
+        keys = [*view.rows, *filter(is_history, view.tallies)]
+        lost = [key for key in sorted(keys) if rng.random() < share]
         node.disk.store = node.disk.store.copy_without(lost)
         view.lose(lost)
         self._replace(node, view, f"lost {len(lost)} rows")

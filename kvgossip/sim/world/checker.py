@@ -6,7 +6,7 @@ checked once, at the end, when all faults are healed and the cluster has had tim
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -19,6 +19,7 @@ from kvgossip.model.mv import Sibling
 from kvgossip.model.value import Value
 from kvgossip.node.contract.effects import Event
 from kvgossip.node.contract.status import Copies
+from kvgossip.node.history.reading import Version
 from kvgossip.node.watches.watch import Target
 from kvgossip.sim.world.causality import Causality
 from kvgossip.sim.world.frames import FrameContents
@@ -174,6 +175,9 @@ class Checker:
 
     def on_visited(self, visit: Visit) -> None:
         """A client with a session has read a key."""
+
+    def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
+        """A client has read the history of a key. ``is_final``: the cluster has converged."""
 
     def on_copies(self, copies: Copies, holders: dict[ReplicaId, list[str]]) -> None:
         """A node has told a client who has its write. ``holders``: the nodes of each one that says yes.

@@ -58,7 +58,7 @@ class DiskView:
     def lose(self, keys: Iterable[Key]) -> None:
         """The disk has lost these rows. The clock speaks for those that are left."""
         for key in keys:
-            del self.rows[key]
+            del (self.rows if key in self.rows else self.tallies)[key]
             self.root = (self.root - self.row_digests.pop(key)) & DIGEST_MASK
         self.roots.add(self.root)
         left: list[Entry] = [*self.rows.values(), *self.tallies.values()]

@@ -10,7 +10,7 @@ Tombstones that nodes have removed for good are *forgotten*. To most checkers th
 (``with_forgotten``), because what they deleted must stay deleted.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kvgossip.model.clock import NodeClock
@@ -18,7 +18,7 @@ from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import decode_clock, decode_entry
 from kvgossip.model.entry import Entry
-from kvgossip.model.ids import Key, ReplicaId
+from kvgossip.model.ids import Key, ReplicaId, is_history
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.stamp import Stamp
 from kvgossip.model.tallies.counted import as_counted
@@ -65,6 +65,8 @@ class Durable(NamedTuple):
     removals: list[Removal]
     old_clock: NodeClock
     new_clock: NodeClock
+    history: Sequence[tuple[Key, KvEntry | None]] = ()
+    """The rows of the history that were written or, with None, removed."""
 
 
 class Ledger:
@@ -125,11 +127,15 @@ class Ledger:
     def apply(self, node: str, batch: Batch) -> Durable:
         """Note that ``batch`` has become durable at ``node``. Returns what it changed."""
         disk = self.disks[node]
-        changes, removals = [], []
+        changes, removals, history = [], [], []
         for change in batch.changes:
             disk.root = (disk.root + (change.digest or 0) - (change.old_digest or 0)) & DIGEST_MASK
             if is_tallied(change.key):
                 self._apply_tally(disk, change.key, change.data, change.digest)
+                if is_history(change.key):
+                    row = disk.tallies.get(change.key)
+                    history.append((change.key, row if isinstance(row, KvEntry) else None))
+                    disk.row_digests[change.key] = change.digest or 0
                 continue
             if change.data is None or change.digest is None:
                 removals.append(Removal(change.key, disk.rows.pop(change.key)))
@@ -167,7 +173,7 @@ class Ledger:
             disk.has_clock_hint = batch.meta[HINT_RECORD] is not None
         for removal in removals:
             self._note_forgotten(removal, disk.clock)
-        return Durable(node, changes, removals, old_clock, disk.clock)
+        return Durable(node, changes, removals, old_clock, disk.clock, history)
 
     def _apply_tally(self, disk: DiskView, key: Key, data: bytes | None, digest: int | None) -> None:
         """Note a row of a key that is no register."""

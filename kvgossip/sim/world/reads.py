@@ -6,7 +6,7 @@ client sees.
 
 from collections.abc import Sequence
 
-from kvgossip.model.ids import Key, Kind
+from kvgossip.model.ids import OF_CLIENTS, Key, Kind
 from kvgossip.node.reading.scan import Scan
 from kvgossip.node.replica import Replica
 from kvgossip.sim.world.node import SimNode
@@ -29,7 +29,7 @@ def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
 
 def _read_all(replica: Replica, wall_ms: int) -> dict[Key, list[bytes]]:
     found: dict[Key, list[bytes]] = {}
-    for kind in Kind:
+    for kind in (*OF_CLIENTS, Kind.RECEIPT):
         scan = Scan(Key(bytes([kind])))
         while not scan.is_done:
             found |= {

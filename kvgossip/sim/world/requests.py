@@ -29,6 +29,7 @@ OnAnswer = Callable[[Operation], None]
 OnChecked = Callable[[Checked], None]
 OnCopies = Callable[[Copies], None]
 OnLeft = Callable[[Left], None]
+Submit = Callable[[Replica, Sequence[Operation], Sequence[Write], Now], Ticket]
 OnChanged = Callable[[Written | Unneeded | Refused], None]
 
 
@@ -48,6 +49,8 @@ class Requests:
     ) -> None:
         self.concurrent_count = 0
         """Acknowledged writes whose node had not seen some other acknowledged write of the key."""
+        self.submit: Submit = lambda replica, operations, writes, now: replica.write(writes, now)
+        """Passes the writes of some operations to a replica. A client may wrap this, to observe them."""
         self._scheduler = scheduler
         self._history = history
         self._ledger = ledger
@@ -203,7 +206,7 @@ class Requests:
     def _invoke(
         self, node: SimNode, operations: list[Operation], writes: list[Write], replica: Replica, now: Now
     ) -> None:
-        node.tickets[replica.write(writes, now)] = operations
+        node.tickets[self.submit(replica, operations, writes, now)] = operations
 
     def _ask(
         self, node: SimNode, begin: Callable[[Replica, Now], Ticket], on_result: Callable[[Any], None]

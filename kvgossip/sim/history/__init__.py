@@ -1,0 +1,1 @@
+"""Runs with history switched on (``kvgossip sim check --history``): their client, checkers and mutants."""

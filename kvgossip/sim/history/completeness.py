@@ -1,0 +1,146 @@
+"""Every acknowledged write whose node knew the policy is in the history of every node.
+
+Its record is durable in the same commit as the write, and says what the write did. At the end every node has
+it, unless it was lost with its only disk, or it was trimmed or has expired. A record may be trimmed only if
+the key has enough later versions, and it may not expire before the retention period has passed since its
+version stopped being current.
+"""
+
+from collections import defaultdict, deque
+
+from kvgossip.model.dot import Dot
+from kvgossip.model.history.policy import decode_policy
+from kvgossip.model.history.record import (
+    Record,
+    Source,
+    VersionId,
+    decode_record,
+    key_of,
+    record_key,
+    version_of,
+)
+from kvgossip.model.ids import Key, Kind
+from kvgossip.model.kv import KvEntry
+from kvgossip.model.stamp import stamp_ms
+from kvgossip.sim.history.disks import rows_of_kind
+from kvgossip.sim.history.lineage import Lineage
+from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.history import History, Operation, Outcome
+from kvgossip.sim.world.ledger import Durable, Ledger
+
+BATCHES = 3
+"""A write that is durable with one batch was staged when the batch before the last one had been reported."""
+
+
+class HistoryIsComplete(Checker):
+    def __init__(self, history: History, ledger: Ledger, lineage: Lineage) -> None:
+        super().__init__(history, ledger)
+        self.recorded: list[Operation] = []
+        """The acknowledged writes that must have a record."""
+        self._lineage = lineage
+        self._policies: dict[str, deque[dict[bytes, bool]]] = {}
+        """By node, after each of its last batches: whether history is on, by prefix."""
+        self._last: dict[str, Durable] = {}
+        self._versions: defaultdict[Key, set[VersionId]] = defaultdict(set)
+        self._made_by: dict[Key, Dot] = {}
+        self._expires_ms: dict[Key, int] = {}
+        self._trimmed: set[Key] = set()
+        self._versions_min = 1 << 32
+        self._was_off = False
+
+    def on_started(self, node: str) -> None:
+        self._policies[node] = deque([self._read_policies(node)] * BATCHES, maxlen=BATCHES)
+
+    def on_durable(self, durable: Durable) -> None:
+        node, has_policy = durable.node, False
+        self._last[node] = durable
+        for row_key, row in durable.history:
+            if row_key[0] == Kind.POLICY:
+                has_policy = True
+                self._note_policy(row_key, row)
+            elif row_key[0] == Kind.RECORD:
+                self._versions[key_of(row_key)].add(version_of(row_key)[0])
+        for row_key, row in durable.history:
+            if (
+                row_key[0] == Kind.RECORD
+                and row is not None
+                and self._ledger.is_local(durable, row.dots()[-1])
+            ):
+                self._check_change(node, row_key, row)
+        if (policies := self._policies.get(node)) is not None:
+            policies.append(self._read_policies(node) if has_policy else policies[-1])
+
+    def on_acked(self, operation: Operation) -> None:
+        node, key = operation.node, operation.key
+        is_repeat = not self._ledger.is_local(self._last[node], operation.dot)
+        if is_repeat or not all(_is_on(policies, key) for policies in self._policies[node]):
+            return
+        if _row_key(operation) not in self._ledger.disks[node].tallies:
+            raise self.fail(f"{operation} was acknowledged, but its record is not on the disk")
+        self.recorded.append(operation)
+
+    def on_settled(self, states: list[NodeState]) -> None:
+        for state in states:
+            rows = rows_of_kind(self._ledger.disks[state.node], Kind.RECORD)
+            for operation in self.recorded:
+                row_key = _row_key(operation)
+                if row_key not in rows and not self._may_be_gone(operation, row_key):
+                    raise self.fail(f"at the end {state.node} has no record of {operation}")
+
+    def _may_be_gone(self, operation: Operation, row_key: Key) -> bool:
+        is_erased = operation.outcome is Outcome.ERASED or self._made_by[row_key] in self._ledger.gone
+        has_expired = 0 < self._expires_ms.get(row_key, 0) <= self._history.wall_ms()
+        return is_erased or has_expired or row_key in self._trimmed
+
+    def _check_change(self, node: str, row_key: Key, row: KvEntry) -> None:
+        """A node has made, changed or removed a record."""
+        key, (version, _) = key_of(row_key), version_of(row_key)
+        self._made_by.setdefault(row_key, row.dot)
+        if row.value is None:
+            later_count = sum(other > version for other in self._versions[key])
+            if later_count < self._versions_min:
+                raise self.fail(f"{node} trims {version} of {key!r}, which has only {later_count} later ones")
+            self._trimmed.add(row_key)
+            return
+        record, expires_ms = decode_record(row_key, row.value.body), row.value.expires_ms
+        if record.source is Source.WRITE and record.account:
+            operation = self._history.operations[int(record.account)]
+            asked = record._replace(value=operation.value)
+            if operation.key != key or record != (asked.purged() if record.is_purged else asked):
+                raise self.fail(f"{node} records {record} for {operation}")
+        if expires_ms:
+            self._expires_ms[row_key] = min(expires_ms, self._expires_ms.get(row_key, expires_ms))
+            stopped_ms = self._stopped_ms(key, record)
+            if stopped_ms is None or expires_ms < stopped_ms + record.retention.keep_ms:
+                raise self.fail(
+                    f"{node} lets {record} expire at {expires_ms}; it was current until {stopped_ms}"
+                )
+
+    def _stopped_ms(self, key: Key, record: Record) -> int | None:
+        """The earliest time at which a version can have stopped being current; None if it still is."""
+        written_ms, writes = stamp_ms(record.id.stamp), self._lineage.of_key(key)
+        if record.value is None or self._was_off or record.id not in writes:
+            return written_ms
+        times = [stamp_ms(other.stamp) for other in writes if other > record.id]
+        return min(filter(None, [*times, record.value.expires_ms]), default=None)
+
+    def _note_policy(self, row_key: Key, row: KvEntry | None) -> None:
+        policy = None if row is None else decode_policy(row_key, row)
+        if policy is None or not policy.retention.keep_ms:
+            self._was_off = True
+        else:
+            self._versions_min = min(self._versions_min, policy.retention.versions_max)
+
+    def _read_policies(self, node: str) -> dict[bytes, bool]:
+        rows = rows_of_kind(self._ledger.disks[node], Kind.POLICY).items()
+        policies = filter(None, [decode_policy(row_key, row) for row_key, row in rows])
+        return {policy.prefix: policy.retention.keep_ms > 0 for policy in policies}
+
+
+def _is_on(policies: dict[bytes, bool], key: Key) -> bool:
+    prefixes = [prefix for prefix in policies if key.startswith(prefix)]
+    return bool(prefixes) and policies[max(prefixes, key=len)]
+
+
+def _row_key(operation: Operation) -> Key:
+    return record_key(operation.key, VersionId(operation.stamp, operation.dot), Source.WRITE)

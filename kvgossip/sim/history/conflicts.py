@@ -1,0 +1,83 @@
+"""No write is ever falsely reported as lost, and in the end the reported conflicts are exact.
+
+A report is false unless the write that it names as the winner is later, has other bytes, and the loser is an
+ancestor neither of that write nor of the newest one in the report. Every read of a history is judged so.
+
+In the end, a write must be reported as lost exactly if it is not the newest, no write has replaced it, and
+the first later write of the winning line has other bytes. That is judged for each write of which all later
+ones have their records. One exception is documented: a write that is more than the retention period older
+than a write that found no row of the key may be reported as unknown.
+"""
+
+from collections.abc import Sequence
+
+from kvgossip.model.history.record import Source, VersionId
+from kvgossip.model.ids import Key
+from kvgossip.model.stamp import stamp_ms
+from kvgossip.node.history.reading import State, Version
+from kvgossip.sim.history.lineage import Lineage, TrueWrite
+from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.history import History
+from kvgossip.sim.world.ledger import Ledger
+
+
+class ConflictsAreExact(Checker):
+    def __init__(self, history: History, ledger: Ledger, lineage: Lineage) -> None:
+        super().__init__(history, ledger)
+        self.lost: set[VersionId] = set()
+        """The writes that were judged in the end, and had lost."""
+        self._lineage = lineage
+
+    def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
+        writes = self._lineage.of_key(key)
+        by_dot = {one.record.id.dot: one for one in versions}
+        for version in versions:
+            if version.state is State.LOST:
+                assert version.lost_to is not None
+                loser, winner = version.record.id, by_dot[version.lost_to].record.id
+                newest = max(one.record.id for one in versions if one.record.source is Source.WRITE)
+                ancestors = {*self._lineage.line_of(key, winner), *self._lineage.line_of(key, newest)}
+                is_same = _body(writes[loser]) == _body(writes[winner]) and not _are_purged(versions)
+                if winner < loser or loser in ancestors or is_same:
+                    raise self.fail(
+                        f"{node} says that {writes[loser].operation} lost to {writes[winner].operation}"
+                    )
+        if is_final:
+            self._check_exact(node, key, versions)
+
+    def _check_exact(self, node: str, key: Key, versions: Sequence[Version]) -> None:
+        writes = {v: one for v, one in self._lineage.of_key(key).items() if self._ledger.holds_dot(v.dot)}
+        shown = {one.record.id: one for one in versions if one.record.source is Source.WRITE}
+        boundary = max((version.stamp for version in writes if version not in shown), default=0)
+        line = list(self._lineage.line_of(key, max(writes, default=None)))
+        replaced = {one.parent for one in writes.values()}
+        for version in [version for version in writes if version.stamp > boundary]:
+            winner = min((other for other in line if other > version), default=None)
+            has_lost = winner is not None and version not in replaced
+            if has_lost and winner is not None and _body(writes[version]) == _body(writes[winner]):
+                if _are_purged(versions):
+                    continue
+                has_lost = False
+            state = shown[version].state
+            if state is State.UNKNOWN and any(
+                not writes[other].had_row
+                and stamp_ms(other.stamp) - shown[other].record.retention.keep_ms >= stamp_ms(version.stamp)
+                for other in line
+                if other > version
+            ):
+                continue
+            if has_lost != (state is State.LOST):
+                raise self.fail(
+                    f"{node} shows {writes[version].operation} as {state.value}; lost: {has_lost}"
+                )
+            if has_lost:
+                self.lost.add(version)
+
+
+def _body(write: TrueWrite) -> bytes | None:
+    return None if write.operation.value is None else write.operation.value.body
+
+
+def _are_purged(versions: Sequence[Version]) -> bool:
+    """A purge leaves nothing by which two values could be compared."""
+    return any(version.record.is_purged for version in versions)

@@ -1,0 +1,90 @@
+"""The history ends up within its limits, and a purge reaches every copy of a value.
+
+Both are the work of the cleanup, so a healed cluster has some time for them. A read, however, never returns a
+value that a purge on its node covers.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from kvgossip.model.history.policy import Policies, decode_policy, purge_key
+from kvgossip.model.history.record import Record, Source
+from kvgossip.model.ids import Key, Kind
+from kvgossip.model.kv import KvEntry
+from kvgossip.model.stamp import STAMP_ZERO, Stamp
+from kvgossip.node.history.reading import Version
+from kvgossip.sim.history.disks import records_on, rows_of_kind
+from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.history import History
+from kvgossip.sim.world.ledger import Durable, Ledger
+
+
+class CleanupChecker(Checker):
+    """Judges in the end what ``find_left`` still finds on some disk."""
+
+    def find_left(self, node: str) -> Iterator[str]:
+        raise NotImplementedError
+
+    def on_settled(self, states: list[NodeState]) -> None:
+        for state in states:
+            for left in self.find_left(state.node):
+                raise self.fail(f"at the end {state.node} still has {left}")
+
+
+class HistoryIsBounded(CleanupChecker):
+    """No key has more replaced versions than its limit allows, and each of them will expire.
+
+    Not judged: a record whose write, or whose policy, was lost with its only disk.
+    """
+
+    def find_left(self, node: str) -> Iterator[str]:
+        disk, gone = self._ledger.disks[node], self._ledger.gone
+        rows = rows_of_kind(disk, Kind.POLICY).items()
+        policies = Policies(filter(None, [decode_policy(row_key, row) for row_key, row in rows]))
+        for key, stored in records_on(disk).items():
+            if stored[0].record.retention.policy_dot in gone:
+                continue
+            policy, versions = policies.find(key), set()
+            for record, expires_ms in stored:
+                versions.add(record.id)
+                is_replaced = record.id.dot not in gone and self._is_replaced(node, key, record)
+                if not expires_ms and (is_replaced or policy is None):
+                    yield f"{record} of {key!r}, which never expires"
+                if is_replaced and policy is not None and len(versions) > policy.retention.versions_max:
+                    yield f"{len(versions)} versions of {key!r} under {policy}"
+
+    def _is_replaced(self, node: str, key: Key, record: Record) -> bool:
+        row = self._ledger.row(node, key)
+        if row is None:  # a counter
+            return record.source is Source.SNAPSHOT
+        if isinstance(row, KvEntry):
+            return (row.stamp, row.dot) > record.id and self._ledger.disks[node].rows.get(key, row) == row
+        return row.cover.covers(record.id.dot) and record.id.dot not in row.dots()
+
+
+class PurgedValuesStayGone(CleanupChecker):
+    def __init__(self, history: History, ledger: Ledger) -> None:
+        super().__init__(history, ledger)
+        self._unreported: dict[str, set[Key]] = {}
+        """The rows of each node's last batch, which its reads may not show yet."""
+
+    def on_durable(self, durable: Durable) -> None:
+        self._unreported[durable.node] = {row_key for row_key, _ in durable.history}
+
+    def on_history(self, node: str, key: Key, versions: Sequence[Version], *, is_final: bool) -> None:
+        if purge_key(key) not in self._unreported.get(node, ()):
+            for version in versions:
+                if _is_exposed(version.record, self._purged_before(node, key)):
+                    raise self.fail(f"{node} shows {version.record} of {key!r} after a purge")
+
+    def find_left(self, node: str) -> Iterator[str]:
+        for key, stored in records_on(self._ledger.disks[node]).items():
+            before = self._purged_before(node, key)
+            yield from (f"{one} of {key!r} after a purge" for one, _ in stored if _is_exposed(one, before))
+
+    def _purged_before(self, node: str, key: Key) -> Stamp:
+        marker = self._ledger.disks[node].tallies.get(purge_key(key))
+        return STAMP_ZERO if marker is None else marker.stamp
+
+
+def _is_exposed(record: Record, purged_before: Stamp) -> bool:
+    return record.id.stamp < purged_before and record.value is not None and bool(record.value.body)

@@ -1,0 +1,81 @@
+"""The mutants of the history. They are hunted in runs that have history switched on."""
+
+from functools import partial
+
+from kvgossip.sim.world.mutant import Mutant
+
+EXPERIMENT = "history"
+_mutant = partial(Mutant, experiment=EXPERIMENT)
+
+HISTORY_MUTANTS: tuple[Mutant, ...] = (
+    _mutant(
+        "delete-not-recorded",
+        "node/client_changes.py",
+        "if recorded and write.key.startswith(recorded):",
+        "if recorded and write.value and write.key.startswith(recorded):",
+        "HistoryIsComplete",
+    ),
+    _mutant(
+        "policies-not-loaded-at-a-start",
+        "node/history/policy_table.py",
+        "rows = staging.scan(*POLICY_ROWS) if staging.has_history else ()",
+        "rows = ()",
+        "HistoryIsComplete",
+    ),
+    _mutant(
+        "retention-counts-from-the-write",
+        "node/history/recorder.py",
+        "ended_ms(version) if has_ended else stamp_ms(record.id.stamp)",
+        "ended_ms(version) if has_ended else stamp_ms(version.id.stamp)",
+        "HistoryIsComplete",
+    ),
+    _mutant(
+        "one-version-too-many-trimmed",
+        "node/history/cleanup.py",
+        "cleaning.kept_count >= retention.versions_max",
+        "cleaning.kept_count >= retention.versions_max - 1",
+        "HistoryIsComplete",
+    ),
+    _mutant(
+        "gap-in-the-ancestry-ignored",
+        "model/history/conflicts.py",
+        " and gap <= version.stamp",
+        "",
+        "ConflictsAreExact",
+    ),
+    _mutant(
+        "write-after-a-collected-tombstone-has-no-parent",
+        "node/history/recorder.py",
+        "            parents += found\n",
+        "",
+        "ConflictsAreExact",
+    ),
+    _mutant(
+        "lost-delete-not-reported",
+        "node/history/reading.py",
+        "return one.value is other.value",
+        "return True",
+        "ConflictsAreExact",
+    ),
+    _mutant(
+        "losing-write-never-expires",
+        "model/history/replaced.py",
+        "return plain.dot != version.dot and (is_seen or (plain.stamp, plain.dot) > version)",
+        "return False",
+        "HistoryIsBounded",
+    ),
+    _mutant(
+        "purge-not-applied-on-the-disk",
+        "node/history/record_rows.py",
+        "return STAMP_ZERO if marker is None else marker.stamp",
+        "return STAMP_ZERO",
+        "PurgedValuesStayGone",
+    ),
+    _mutant(
+        "purge-not-applied-to-reads",
+        "node/history/reading.py",
+        "if record.id.stamp < self._purged_before:",
+        "if False:",
+        "PurgedValuesStayGone",
+    ),
+)
