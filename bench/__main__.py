@@ -18,6 +18,7 @@ NAMES = (
     "failover",
     "forgetting",
     "growth",
+    "history",
     "idle",
     "join",
     "latency",

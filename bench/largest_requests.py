@@ -13,6 +13,7 @@ from kvgossip.api.batches.batch import LINE_BYTES_MAX
 from kvgossip.api.collections.bulk import CHANGES_MAX
 from kvgossip.api.port.head_parser import HEADER_BYTES_MAX
 from kvgossip.config import ENTRY_BYTES_MAX, KEY_BYTES_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX
+from kvgossip.model.history.policy import VERSIONS_MAX
 
 LIVE = 4_000
 """Keys with a TTL under each prefix, and elements in each large collection."""
@@ -89,6 +90,8 @@ def cases(peer: str, dot: str) -> Iterator[Case]:
     yield from _of_batches()
     for kind in ("set", "map"):
         yield from _of_collections(kind)
+    for kind in ("kv", "mv"):
+        yield from _of_history(kind)
     yield from _of_operators(peer, dot)
 
 
@@ -191,6 +194,26 @@ def _of_collections(kind: str) -> Iterator[Case]:
         yield Case("PATCH", "/v1/map/heavy", f"remove {HEAVY_VALUES} fields of 1 MiB", heavy)
         yield Case("DELETE", "/v1/map/large", "fields of 1 MiB")
     yield Case("DELETE", many, "all elements, behind tombstones")
+
+
+def _of_history(kind: str) -> Iterator[Case]:
+    history, revert = f"/v1/history/{kind}", f"/v1/revert/{kind}"
+    yield Case("PUT", f"{history}?prefix=kept/&keep=1h&versions={VERSIONS_MAX}")
+    yield Case("GET", "/v1/history")
+    hot = {"op": "put", "kind": kind, "key": "kept/hot"}
+    versions = (
+        line for n in range(VERSIONS_MAX // 2) for line in (hot | {"value": str(n)}, hot | {"op": "delete"})
+    )
+    yield _batch(versions, f"{VERSIONS_MAX:,} versions of a key")
+    yield Case("GET", f"{history}/kept/hot", f"{VERSIONS_MAX:,} versions")
+    yield _batch((_put(kind, f"kept/many/{n}") for n in range(LIVE)), f"{LIVE:,} recorded puts")
+    for n in range(LARGE_VALUES):
+        yield Case("PUT", f"/v1/{kind}/kept/large/{n}", "1 MiB, recorded", VALUE)
+    yield Case("GET", f"{history}?prefix=kept/&limit=1000", f"a page with {VERSIONS_MAX:,} versions of a key")
+    yield Case("DELETE", f"/v1/{kind}?prefix=kept/", "recorded keys")
+    yield Case("POST", f"{revert}/kept/hot?to=0.3", f"a key with {VERSIONS_MAX:,} versions")
+    yield Case("POST", f"{revert}?prefix=kept/&to=2", "a page of deleted keys", statuses=(200, 409))
+    yield Case("DELETE", f"{history}/kept/hot", f"purge {VERSIONS_MAX:,} versions")
 
 
 def _of_operators(peer: str, dot: str) -> Iterator[Case]:

@@ -155,7 +155,14 @@ def test_the_service_and_the_embedded_node_do_not_depend_on_http() -> None:
     assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=120) == "[]\n"
 
 
-HANDLERS = ("api/keys", "api/collections", "api/batches", "api/short_path.py", "api/routes/adapters.py")
+HANDLERS = (
+    "api/keys",
+    "api/collections",
+    "api/batches",
+    "api/history",
+    "api/short_path.py",
+    "api/routes/adapters.py",
+)
 OF_THE_REPLICA = {"replica", "key_feed", "begin_put", "begin_delete", "begin_writes", "change"}
 
 

@@ -154,6 +154,18 @@ def bring_slow_body(served: Served, patch: pytest.MonkeyPatch) -> Got:
     return send(b"PUT /v1/kv/slow HTTP/1.1\r\nHost: n\r\nContent-Length: 3\r\n\r\nx")(served, patch)
 
 
+def bring_purged(served: Served, patch: pytest.MonkeyPatch) -> Got:
+    dot = served.put("/v1/kv/cause-purged", b"x").headers["kv-dot"]
+    served.call("DELETE", "/v1/history/kv/cause-purged")
+    return got(served.get(f"/v1/history/kv/cause-purged?version={dot}"))
+
+
+def bring_expired_version(served: Served, patch: pytest.MonkeyPatch) -> Got:
+    written = served.put("/v1/kv/cause-expired?ttl=1h", b"x").headers
+    patch.setattr("kvgossip.service.caller.Caller.wall_ms", lambda _: 1 << 44)
+    return got(served.call("POST", f"/v1/revert/kv/cause-expired?to={written['kv-dot']}"))
+
+
 def line(raw: bytes) -> Bring:
     """The status of a line of a batch; the batch itself is 200."""
 
@@ -263,6 +275,12 @@ CAUSES = [
     Cause(404, "unknown-path", "There is no such endpoint.", ask("GET", "/nowhere")),
     Cause(404, "not-found", "The key has no value on this node.", ask("GET", "/v1/kv/cause-none")),
     Cause(
+        404,
+        "unknown-version",
+        "The [history](HISTORY.md) of the key has no such version on this node.",
+        ask("GET", "/v1/history/kv/cause?version=31c9-88"),
+    ),
+    Cause(
         405,
         "method-not-allowed",
         "The endpoint does not support this method. See the `Allow` header.",
@@ -298,6 +316,24 @@ CAUSES = [
         "old-member",
         "A node runs an older release that cannot read this write. `detail` names the node.",
         refused(Refusal.OLD_MEMBER),
+    ),
+    Cause(
+        409,
+        "no-history",
+        "A [revert](HISTORY.md#how-a-revert-decides) names a time before the history of its keys began.",
+        ask("POST", "/v1/revert/kv?prefix=cause&to=1d"),
+    ),
+    Cause(
+        409,
+        "no-version-value",
+        "The version is a delete, or its value was purged.",
+        bring_purged,
+    ),
+    Cause(
+        409,
+        "version-expired",
+        "The version to restore has expired, and the request has no `ttl`.",
+        bring_expired_version,
     ),
     Cause(
         409,

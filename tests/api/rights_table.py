@@ -18,7 +18,8 @@ def listed(page: str) -> list[list[str]]:
     for path in dict.fromkeys(route.path for route in TABLE):
         needed = {route.method: route.rights for route in TABLE if route.path == path}
         assert needed.pop("HEAD", None) == needed.get("GET")
-        if page == (APPLICATIONS if set(needed.values()) <= OF_KEYS else OPERATORS):
+        is_of_keys = set(needed.values()) <= OF_KEYS or path.startswith("/v1/history/")
+        if page == (APPLICATIONS if is_of_keys else OPERATORS):
             found.append([f"`{path}`", ", ".join(needed), _rights(needed)])
     return found
 

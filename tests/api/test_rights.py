@@ -49,6 +49,10 @@ def request_of(served: Served, method: str, path: str) -> tuple[str, bytes | Non
     name = {"{key}": "held", "{dot}": f"{1:016x}-1"}.get(path.rpartition("/")[2], me)
     target = path.partition("{")[0] + (name if "{" in path else "")
     query = {"/v1/cluster/aggregate": "?metric=keys", "/v1/kv": "?prefix=held", "/v1/mv": "?prefix=held"}
+    if path.startswith("/v1/revert/"):
+        query[path] = "?to=0" if "{" in path else "?prefix=held&to=0"
+    if path in ("/v1/history/kv", "/v1/history/mv"):
+        query[path] = "?prefix=held&keep=2h" if method == "PUT" else "?prefix=held"
     if path.startswith(("/v1/set/", "/v1/map/")) and method == "PUT":
         query[path] = "?member=held" if path.startswith("/v1/set") else "?field=held"
     if method == "POST":
@@ -83,6 +87,7 @@ def state_of(served: Served) -> list[object]:
 
 def hold(served: Served) -> list[object]:
     for kind in ("kv", "mv"):
+        ask(served, EVERYTHING, "PUT", f"/v1/history/{kind}?prefix=held&keep=1h&versions=10000")
         ask(served, EVERYTHING, "PUT", f"/v1/{kind}/held", b"x")
     return state_of(served)
 
@@ -120,7 +125,7 @@ def test_without_the_right_every_path_is_refused_and_nothing_has_changed(
     elif path == "/v1/rewinds":
         check_documented(method, path, ask(served, "read,operate", method, target, body), 403)
     else:
-        assert needed or path in ("/openapi.json", "/v1/account")
+        assert needed or path in ("/openapi.json", "/v1/account", "/v1/history")
     assert state_of(served) == before
 
 

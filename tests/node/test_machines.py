@@ -58,7 +58,12 @@ def test_every_machine_that_reacts_is_in_the_roster() -> None:
     hand = Hand()
     reactions = [role.react for role in hand.replica._roster._roles]
     reacting = machines_of(hand, "react")
-    assert {type(part).__name__ for part in reacting} == {"Forgetting", "Retirement", "MemberReactions"}
+    assert {type(part).__name__ for part in reacting} == {
+        "Forgetting",
+        "Retirement",
+        "MemberReactions",
+        "Cleanup",
+    }
     assert all(part.react in reactions for part in reacting)
 
 

@@ -21,11 +21,17 @@ class Doubt(Enum):
 
 
 def versions_at(
-    records: Mapping[VersionId, Record], until: Stamp, *, is_multi_value: bool, is_complete: bool
+    records: Mapping[VersionId, Record],
+    until: Stamp,
+    *,
+    is_multi_value: bool,
+    is_complete: bool,
+    is_trimmed: bool,
 ) -> list[Record] | Doubt:
     """The versions that were current at ``until``, deletes included. None of them means no value.
 
     ``is_complete``: the time is within the retention period, so no record of it has expired.
+    ``is_trimmed``: the limit of versions may have removed older records.
     """
     earlier = {version: record for version, record in records.items() if version.stamp <= until}
     later = [records[version] for version in sorted(records) if version.stamp > until]
@@ -39,7 +45,8 @@ def versions_at(
         missing = [parent for parent in crossing if not current or parent.id > current[0].id]
         if missing:  # the latest of them was current, and only that one matters
             current, missing = [], [max(missing)]
-    if any(parent.had_value for parent in missing):
+    is_cut_off = is_trimmed and (min(records).stamp > until or (is_multi_value and bool(missing)))
+    if is_cut_off or any(parent.had_value for parent in missing):
         return Doubt.NOT_REACHED
     was_created = bool(later) and not later[0].parents and later[0].source is Source.WRITE
     if not (crossing or (is_complete and (current or was_created))):

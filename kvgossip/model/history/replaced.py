@@ -45,7 +45,7 @@ def is_superseded(version: VersionId, entry: Entry | None, *, is_seen: bool) -> 
     if isinstance(plain, KvEntry):
         return plain.dot != version.dot and (is_seen or (plain.stamp, plain.dot) > version)
     if isinstance(plain, MvEntry):
-        return plain.cover.covers(version.dot) and version.dot not in plain.dots()
+        return (is_seen or plain.cover.covers(version.dot)) and version.dot not in plain.dots()
     return is_seen
 
 

@@ -60,8 +60,8 @@ class HistoryReader:
         self.key = key
         self.is_done = False
         self.has_records = False
-        self.rows_read = 0
-        self.bytes_read = 0
+        self.is_full = False
+        """True if the key has its limit of versions, so older ones may have been removed."""
         self.view: View = read_view(rows, key, lambda: wall_ms)
         """The key itself, when the reader began."""
         self._rows = rows
@@ -74,22 +74,22 @@ class HistoryReader:
 
     def step(self) -> None:
         rows = self._rows.scan(self._start, self._end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=True)
-        self.is_done, self.rows_read = not rows, self.rows_read + len(rows)
+        self.is_done = not rows
         for self._end, entry, _ in rows:
             value = as_register(entry).live(self._wall_ms)
             if value is None:
                 continue
-            self.bytes_read += len(value.body)
             record = decode_record(self._end, value.body)
             self._versions_max = self._versions_max or record.retention.versions_max
             if len(self._records) >= self._versions_max and record.id not in self._records:
                 self.is_done = self.key[0] == Kind.KV  # an old sibling may still be current
                 if self.is_done:
                     return
-                if is_superseded(record.id, self.view.entry, is_seen=False):
+                if is_superseded(record.id, self.view.entry, is_seen=True):
                     continue
             self._add(record)  # the record of a write comes after a late one, and takes its place
             self.has_records = True
+            self.is_full = len(self._records) >= self._versions_max
 
     def finish(self) -> list[Version]:
         """The versions, newest first. Current ones that have no record are included, without an author."""

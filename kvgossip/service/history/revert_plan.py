@@ -86,6 +86,7 @@ def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> Step:
         until,
         is_multi_value=key[0] == Kind.MV,
         is_complete=at_ms >= wall_ms - policy.retention.keep_ms,
+        is_trimmed=history.reader.is_full,
     )
     if isinstance(records, Doubt):
         return Step(key, Action(records.value))

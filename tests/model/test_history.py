@@ -1,0 +1,132 @@
+"""The formats of the history, and its rules on random histories of a model register."""
+
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from kvgossip.errors import EncodingError
+from kvgossip.model.dot import Dot
+from kvgossip.model.history.conflicts import find_losers
+from kvgossip.model.history.point_in_time import Doubt, versions_at
+from kvgossip.model.history.policy import encode_policy, policy_key, purge_key
+from kvgossip.model.history.record import (
+    Parent,
+    Record,
+    Retention,
+    Source,
+    VersionId,
+    decode_record,
+    encode_record,
+    record_key,
+)
+from kvgossip.model.ids import check_key
+from kvgossip.model.value import Value
+
+RETENTION = Retention(1_000, 100, Dot(9, 1))
+RECORD = Record(
+    VersionId(5 << 16, Dot(1, 2)),
+    Source.WRITE,
+    Value(b"v", "a/b", 7),
+    RETENTION,
+    "n",
+    "ada",
+    (Parent(VersionId(4, Dot(3, 1)), True),),
+    floor=2,
+    depth=3,
+)
+ROW_KEY = record_key(b"\1k", RECORD.id, RECORD.source)
+
+
+def test_the_bytes_are_pinned():
+    assert ROW_KEY.hex() == "06016bff00000000000500000000000000000001000000000000000200"
+    assert encode_record(RECORD).hex() == "010000001b9ca16ea3616461a3612f6207c29194040301c30203cd03e864090176"
+    assert (policy_key(b"\1p"), purge_key(b"\2k")) == (b"\7\1p", b"\x08\2k")
+    assert encode_policy(1, 2, 3).hex() == "0000000000000001000000020000000000000003"
+
+
+@pytest.mark.parametrize("record", [RECORD, RECORD.purged(), RECORD._replace(value=None, parents=())])
+def test_a_record_comes_back_as_it_was(record):
+    assert decode_record(ROW_KEY, encode_record(record)) == record
+
+
+def test_any_bytes_decode_or_raise_an_encoding_error():
+    rng, data = Random(1), encode_record(RECORD)
+    for _ in range(20_000):
+        garbled = bytearray(data[: rng.choice((len(data), rng.randrange(1, len(data))))])
+        garbled[rng.randrange(len(garbled))] = rng.randrange(256)
+        with suppress(EncodingError):
+            record = decode_record(ROW_KEY, bytes(garbled))
+            assert decode_record(ROW_KEY, encode_record(record)) == record
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [b"\6\1k", ROW_KEY[:-1] + b"\3", b"\6\3" + ROW_KEY[2:], b"\6\1\xfe" + ROW_KEY[3:], b"\7", b"\x08\1"],
+)
+def test_a_malformed_row_key_is_refused(raw):
+    assert check_key(ROW_KEY) and check_key(b"\7\1") and check_key(b"\x08\2k")  # noqa: PT018
+    with pytest.raises(EncodingError):
+        check_key(raw)
+
+
+def random_history(rng):
+    """Three nodes write one register, and now and then merge it. Their clocks differ."""
+    held, records = [None] * 3, {}
+    for step in range(1, rng.randrange(3, 14)):
+        node, other = rng.sample(range(3), 2)
+        if rng.random() < 0.5:
+            held[node] = max(filter(None, (held[node], held[other])), default=None)
+        old = held[node]
+        stamp = max(10 * step + rng.randrange(-9, 30), old.stamp + 1 if old else 1)
+        held[node] = version = VersionId(stamp, Dot(node + 1, step))
+        parents = () if old is None else (Parent(old, records[old].value is not None),)
+        value = None if rng.random() < 0.3 else Value(b"%d" % step)
+        records[version] = Record(version, Source.WRITE, value, RETENTION, parents=parents)
+    return records
+
+
+def ancestors(records, version):
+    parents = records[version].parents
+    return {parents[0].id, *ancestors(records, parents[0].id)} if parents else set()
+
+
+def test_with_all_records_exactly_the_overwritten_leaves_have_lost():
+    rng, lost_count = Random(2), 0
+    for _ in range(2_000):
+        records = random_history(rng)
+        leaves = records.keys() - {one for version in records for one in ancestors(records, version)}
+        assert find_losers(records).keys() == leaves - {max(records)}
+        lost_count += len(leaves) - 1
+    assert lost_count > 1_000
+
+
+def test_with_records_missing_or_late_no_ancestor_is_reported_as_lost():
+    rng = Random(3)
+    for _ in range(5_000):
+        records = random_history(rng)
+        some = {
+            version: record if rng.random() < 0.8 else record._replace(source=Source.LATE, parents=())
+            for version, record in records.items()
+            if rng.random() < 0.8
+        }
+        for loser, winner in find_losers(some).items():
+            assert loser < winner
+            assert loser not in ancestors(records, winner) | ancestors(records, max(some))
+
+
+def test_the_state_at_a_time_is_the_merge_of_the_writes_until_then_or_else_in_doubt():
+    rng, doubt_count = Random(4), 0
+    for _ in range(5_000):
+        records, until = random_history(rng), rng.randrange(150)
+        earlier = [version for version in records if version.stamp <= until]
+        expected = records[max(earlier)].value if earlier else None
+        trimmed = rng.choice((0, rng.randrange(len(records))))
+        kept = {version: records[version] for version in sorted(records)[trimmed:]}
+        found = versions_at(kept, until, is_multi_value=False, is_complete=True, is_trimmed=trimmed > 0)
+        if isinstance(found, Doubt):
+            assert trimmed >= len(earlier) and trimmed  # noqa: PT018
+            doubt_count += 1
+        else:
+            assert (found[0].value if found else None) == expected
+    assert doubt_count > 100

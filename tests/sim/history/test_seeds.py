@@ -1,0 +1,27 @@
+"""Whole clusters with faults and with history; ``kvgossip sim check --history`` runs more."""
+
+import pytest
+
+from kvgossip.sim.history.historian import HISTORY_CHECKERS
+from kvgossip.sim.mutants import MUTANTS
+from kvgossip.sim.run import Case, run_case
+from kvgossip.sim.shrink import command
+from tests.docs.markdown import read, rows, section
+
+NAMES = [checker.__name__ for checker in HISTORY_CHECKERS]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seeds", [(0, 1, 2), (3, 4, 5)], ids=str)
+def test_every_promise_holds_with_history(seeds):
+    reports = [run_case(Case(seed, has_history=True)) for seed in seeds]
+    for report in reports:
+        assert report.violation is None, f"{report.violation}\nagain: {command(report.case)}"
+    assert sum(report.recorded_count for report in reports) > 300
+    assert sum(report.lost_count for report in reports) > 0
+
+
+def test_every_checker_has_a_mutant_and_is_listed():
+    assert set(NAMES) <= {mutant.promise for mutant in MUTANTS}
+    listed = rows(section(read("docs/EVIDENCE.md"), "Simulation with history"))
+    assert [row[0].strip("`") for row in listed] == NAMES
