@@ -38,6 +38,12 @@ if TYPE_CHECKING:
     from kvgossip.client.errors import Unavailable as Unavailable
     from kvgossip.client.following.async_follower import AsyncFollower as AsyncFollower
     from kvgossip.client.following.follower import Follower as Follower
+    from kvgossip.client.history.async_handle import AsyncHistory as AsyncHistory
+    from kvgossip.client.history.handle import History as History
+    from kvgossip.client.history.results import HistoryPolicy as HistoryPolicy
+    from kvgossip.client.history.results import Reverted as Reverted
+    from kvgossip.client.history.results import RevertedKey as RevertedKey
+    from kvgossip.client.history.results import Version as Version
     from kvgossip.embedded.node import Node as Node
 
 __version__ = "0.4.0.dev0"
@@ -53,6 +59,9 @@ _HOMES = {
     "Node": "embedded.node",
     "Follower": "client.following.follower",
     "AsyncFollower": "client.following.async_follower",
+    "History": "client.history.handle",
+    "AsyncHistory": "client.history.async_handle",
+    **dict.fromkeys(("HistoryPolicy", "Reverted", "RevertedKey", "Version"), "client.history.results"),
     **dict.fromkeys(("Batch", "AsyncBatch"), "client.batch"),
     **dict.fromkeys(("Counter", "Map", "Set"), "client.collections"),
     **dict.fromkeys(("AsyncCounter", "AsyncMap", "AsyncSet"), "client.async_collections"),

@@ -32,6 +32,7 @@ SOURCES: dict[str, dict[str, str]] = {
         "[item async for item in operand] if isinstance(operand, AsyncIterable) else operand": "operand",
     },
     "kvgossip/client/following/async_watching.py": {},
+    "kvgossip/client/history/async_handle.py": {},
 }
 """Each source, with the passages whose synchronous version does not follow from ``RULES``."""
 
@@ -78,8 +79,8 @@ def translate(source: Path, passages: dict[str, str]) -> str:
 
 
 def tidy(text: str, target: Path) -> str:
-    """Sort the imports, turn loops that only yield into ``yield from``, and format the result."""
-    for command in (["check", "--fix-only", "--unsafe-fixes", "--select=I,F401,F811,UP028"], ["format"]):
+    """Sort the imports, simplify the loops that only yield or collect their items, and format the result."""
+    for command in (["check", "--fix-only", "--unsafe-fixes", "--select=I,F401,F811,UP028,C416"], ["format"]):
         ruff = [sys.executable, "-m", "ruff", *command, "--quiet", f"--stdin-filename={target}"]
         text = subprocess.run(
             ruff, input=text, stdout=subprocess.PIPE, text=True, check=True, cwd=ROOT

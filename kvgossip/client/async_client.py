@@ -17,6 +17,7 @@ from kvgossip.client.entry import Change, Entry, Siblings, Written
 from kvgossip.client.following.async_follower import AsyncFollower
 from kvgossip.client.following.async_watching import watch
 from kvgossip.client.following.mirror import Mirror
+from kvgossip.client.history.async_handle import AsyncHistory
 from kvgossip.client.settings import TIMEOUT_S, find_nodes
 
 T = TypeVar("T")
@@ -170,7 +171,8 @@ class AsyncClient:
             repeat: Retry on another node if the outcome is unknown. The retry may delete what another client
                 has written in between.
         """
-        await self._do(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
+        written = await self._do(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
+        calls.warn_if_unrecorded(written.is_unrecorded)
 
     async def touch(self, key: str, ttl: Duration | None, *, if_match: Entry | Written | str = "") -> bool:
         """Reset the TTL of a key without resending its value. ``ttl=None`` clears the TTL.
@@ -265,6 +267,13 @@ class AsyncClient:
         """The cluster's maps, by name: ``await kv.maps["site"].set("theme", "dark")``."""
         return AsyncNamed(self._do, "map", AsyncMap)
 
+    # -- earlier versions
+
+    @property
+    def history(self) -> AsyncHistory:
+        """The earlier versions of keys, and reverts: ``await kv.history.versions("config/db/host")``."""
+        return AsyncHistory(self._do, "kv")
+
     # -- keys that keep concurrent values
 
     @property
@@ -289,6 +298,11 @@ class AsyncMv:
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
+
+    @property
+    def history(self) -> AsyncHistory:
+        """The earlier versions of ``mv`` keys, and reverts. They have policies of their own."""
+        return AsyncHistory(self._client._do, "mv")
 
     async def get(self, key: str) -> Siblings:
         """Return the siblings of a key, and the causal context for the next write.

@@ -171,5 +171,5 @@ def _result(answer: dict[str, Any], operation: Operation) -> Entry | Written | R
         name = str(problem["type"]).removeprefix("/problems/")
         return refused(describe_problem(problem), status=status, problem=name)
     if operation.action != "get":
-        return Written(status == 201, answer.get("etag", ""))
+        return Written(status == 201, answer.get("etag", ""), is_unrecorded=answer.get("unrecorded", False))
     return None if status == 404 else Entry.of_json(answer.get("field", operation.key), answer)

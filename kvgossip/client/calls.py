@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from kvgossip.client.arguments import duration_text, encode_value, ttl_text
 from kvgossip.client.asking.operation import Operation
-from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
+from kvgossip.client.asking.request import Call, Reply, Request, expect
 from kvgossip.client.asking.targets import Text, prefix_target, prefix_text, target_of
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Siblings, Written
@@ -148,7 +148,23 @@ def delete_prefix(kind: str, prefix: str) -> Call[int]:
     if not prefix:
         raise ValueError("an empty prefix would delete every key; pass a non-empty prefix")
     request = Request("DELETE", prefix_target(kind, prefix), operation=Operation("clear", kind, prefix))
-    return number_call(request, "deleted")
+
+    def read(reply: Reply) -> int:
+        expect(reply, 200)
+        document = reply.json()
+        warn_if_unrecorded(document.get("unrecorded", 0))
+        return int(document["deleted"])
+
+    return Call(request, read)
+
+
+def warn_if_unrecorded(count: int) -> None:
+    """Log deletes that are missing from the history, for the methods whose result cannot tell."""
+    if count:
+        import logging  # commands start sooner without it
+
+        message = "the node could not record the delete of %d key(s) in the history; its disk may be full"
+        logging.getLogger("kvgossip.client").warning(message, count)
 
 
 def stored_of(item: Mapping[str, Any]) -> Entry | Siblings | str:
@@ -170,13 +186,14 @@ def read_written(reply: Reply) -> Written:
         copies, members = map(int, said.split("/"))
         if reply.status == 202:
             raise too_few_copies(copies, members)
-    return Written(reply.status == 201, headers.get("ETag", ""), copies, reply.context or "")
+    etag, is_unrecorded = headers.get("ETag", ""), "Kv-Unrecorded" in headers
+    return Written(reply.status == 201, etag, copies, reply.context or "", is_unrecorded)
 
 
 def _read_stored(reply: Reply) -> Written:
     """Like ``read_written``, for the usual write, whose response has neither copies nor a causal context."""
     status = reply.status
-    if status not in (201, 204):
+    if status not in (201, 204) or "nrecorded:" in reply.headers.text:  # Kv-Unrecorded, in either case
         return read_written(reply)
     return Written(status == 201, reply.headers.get("ETag", ""))
 

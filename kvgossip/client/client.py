@@ -19,6 +19,7 @@ from kvgossip.client.following.follower import Follower
 from kvgossip.client.following.mirror import Mirror
 from kvgossip.client.following.watching import watch
 from kvgossip.client.handles import iterate
+from kvgossip.client.history.handle import History
 from kvgossip.client.settings import TIMEOUT_S, find_nodes
 
 T = TypeVar("T")
@@ -172,7 +173,8 @@ class Client:
             repeat: Retry on another node if the outcome is unknown. The retry may delete what another client
                 has written in between.
         """
-        self._do(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
+        written = self._do(calls.delete(key, copies=copies, if_match=if_match, repeat=repeat))
+        calls.warn_if_unrecorded(written.is_unrecorded)
 
     def touch(self, key: str, ttl: Duration | None, *, if_match: Entry | Written | str = "") -> bool:
         """Reset the TTL of a key without resending its value. ``ttl=None`` clears the TTL.
@@ -265,6 +267,13 @@ class Client:
         """The cluster's maps, by name: ``kv.maps["site"]["theme"] = "dark"``."""
         return Named(self._do, "map", Map)
 
+    # -- earlier versions
+
+    @property
+    def history(self) -> History:
+        """The earlier versions of keys, and reverts: ``kv.history.versions("config/db/host")``."""
+        return History(self._do, "kv")
+
     # -- keys that keep concurrent values
 
     @property
@@ -289,6 +298,11 @@ class Mv:
 
     def __init__(self, client: Client) -> None:
         self._client = client
+
+    @property
+    def history(self) -> History:
+        """The earlier versions of ``mv`` keys, and reverts. They have policies of their own."""
+        return History(self._client._do, "mv")
 
     def get(self, key: str) -> Siblings:
         """Return the siblings of a key, and the causal context for the next write.

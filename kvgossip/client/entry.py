@@ -71,6 +71,8 @@ class Written:
     """The number of nodes that acknowledged the write, or None if ``copies`` was not given."""
     context: str = ""
     """For an ``mv`` key, the causal context to pass to the next write."""
+    is_unrecorded: bool = False
+    """True if the key has a history, but the node could not record this write, as on a full disk."""
 
 
 class Change(NamedTuple):

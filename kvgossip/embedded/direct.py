@@ -2,11 +2,12 @@
 
 import asyncio
 from functools import partial
-from typing import Any
+from typing import Any, get_args
 
-from kvgossip.client.asking.operation import Operation
-from kvgossip.client.calls import too_few_copies
+from kvgossip.client.asking.operation import HistoryAction, Operation
+from kvgossip.client.calls import too_few_copies, warn_if_unrecorded
 from kvgossip.client.entry import Entry, Written
+from kvgossip.embedded import history
 from kvgossip.embedded.results import entry_of, error_of, name_in, siblings_of
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, make_element, make_key, make_whole, name_of, whole_of
 from kvgossip.model.tokens.context import decode_context, encode_context
@@ -33,6 +34,8 @@ async def run(caller: Caller, operation: Operation) -> Any:
             writes = [_change_of(caller, part) for part in operation.parts]
             done = await operations.write_all(caller, [one for one in writes if isinstance(one, Write)])
             return [None if written is None else Written(written.created) for written in done]
+    if operation.action in get_args(HistoryAction):
+        return await history.run(caller, operation)
     return await _run_on_range(caller, operation)
 
 
@@ -91,7 +94,9 @@ async def _run_on_range(caller: Caller, operation: Operation) -> Any:
     if action == "sum":
         return (await ranges.sum_numbers(caller, scan))[0]
     if action == "clear":
-        return (await ranges.delete_range(caller, scan)).deleted
+        done = await ranges.delete_range(caller, scan)
+        warn_if_unrecorded(done.unrecorded)
+        return done.deleted
 
     def describe(view: View) -> Any:
         name = name_of(whole_of(view.key)).decode() if is_names else name_in(view)
@@ -135,7 +140,8 @@ def _result(caller: Caller, operation: Operation, outcome: object, copies: int |
     if operation.action in ("add", "touch"):
         return outcome.number if operation.action == "add" else True
     context = "" if outcome.context is None else encode_context(secret, _key_of(operation), outcome.context)
-    return Written(outcome.created and operation.action == "put", f'"{outcome.etag}"', copies, context)
+    is_new = outcome.created and operation.action == "put"
+    return Written(is_new, f'"{outcome.etag}"', copies, context, outcome.is_unrecorded)
 
 
 def _bytes(text: str | bytes) -> bytes:

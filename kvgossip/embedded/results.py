@@ -13,7 +13,9 @@ from kvgossip.service.errors import Reason, classify
 _STATUSES = {
     401: "unknown-account",
     403: "missing-right",
-    409: "too-many-siblings stamps-exhausted not-a-number out-of-range old-member",
+    404: "unknown-version",
+    409: "too-many-siblings stamps-exhausted not-a-number out-of-range old-member no-history no-version-value"
+    " version-expired",
     412: "precondition-failed",
     413: "value-too-large entry-too-large too-many-changes",
     415: "bad-content-type",

@@ -25,6 +25,7 @@ PRINTED = {
         "{'beta': True, 'hits': 1, 'logo': b'GIF89a', 'theme': 'dark'}",
     ],
     "Multi-value registers": ["(['eggs', 'milk'],)"],
+    "History and revert": ["current db1.internal", "db1.internal"],
     "Flags and configuration": ["showing the new UI"],
     "OpenFeature": ["True"],
     "Retrying writes": [],

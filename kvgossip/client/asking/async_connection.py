@@ -80,9 +80,10 @@ class AsyncConnection:
         assert self._writer is not None
         is_done = False
         try:
-            silent_s = connect_s if request.is_answered_at_once else self._timeout_s
+            limit_s = self._timeout_s + request.wait_s
+            silent_s = connect_s if request.is_answered_at_once else limit_s
             now = asyncio.get_running_loop().time
-            deadline_s = now() + self._timeout_s
+            deadline_s = now() + limit_s
             async with asyncio.timeout(silent_s) as limit:
                 body = request.body if request.parts is None else b"".join(request.parts)
                 self._writer.write(self._encoder.encode(request, body))

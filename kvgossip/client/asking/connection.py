@@ -85,6 +85,7 @@ class Connection:
         transport = self._transport
         assert transport is not None
         limit_s = stream_timeout_s(request, self._timeout_s) if request.is_streamed else self._timeout_s
+        limit_s += request.wait_s
         transport.timeout_s, transport.deadline_s = limit_s, inf
         if request.is_answered_at_once:
             transport.timeout_s = connect_s

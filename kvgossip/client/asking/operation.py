@@ -1,18 +1,22 @@
 """What a request means. An embedded node runs this directly, and ignores the request's HTTP form."""
 
-from collections.abc import Sequence
-from typing import Literal, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal, NamedTuple
 
+HistoryAction = Literal[
+    "policies", "set-policy", "versions", "scan-versions", "version", "purge", "revert", "revert-prefix"
+]
 Action = Literal[
     "get", "put", "delete", "add", "touch", "batch", "write",
-    "names", "items", "count", "sum", "clear", "watch"
+    "names", "items", "count", "sum", "clear", "watch", HistoryAction
 ]  # fmt: skip
 
 
 class Operation(NamedTuple):
     """The result of an action is an ``Entry`` or None, ``Siblings``, a ``Written``, a number or a bool.
 
-    ``batch`` and ``write`` return the results of their ``parts``, and the listings a list and a cursor.
+    ``batch`` and ``write`` return the results of their ``parts``, and the listings a list and a cursor. The
+    results of a ``HistoryAction`` are in ``history/results.py``.
     """
 
     action: Action
@@ -35,3 +39,5 @@ class Operation(NamedTuple):
     """If the precondition fails, the result is None and not an error."""
     copies: int | str | None = None
     parts: Sequence["Operation"] = ()
+    parameters: Mapping[str, Any] = {}
+    """For a ``HistoryAction``, the query parameters of its endpoint that are given."""

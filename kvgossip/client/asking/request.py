@@ -33,10 +33,12 @@ class Request(NamedTuple):
     operation: Operation | None = None
     session: str = ""
     """The value of ``Kv-Session``, or empty to send none."""
+    wait_s: float = 0.0
+    """How long the node may wait for its peers before it responds. This is added to the time-out."""
 
     def in_session(self, session: str) -> "Request":
         """Return the request as a Python client sends it. This is several times faster than ``_replace``."""
-        method, target, body, headers, parts, is_streamed, at_once, may_repeat, _, operation, _ = self
+        method, target, body, headers, parts, is_streamed, at_once, may_repeat, _, operation, _, wait_s = self
         fields = (
             method,
             target,
@@ -49,6 +51,7 @@ class Request(NamedTuple):
             True,
             operation,
             session,
+            wait_s,
         )
         return tuple.__new__(Request, fields)
 

@@ -1,0 +1,211 @@
+"""The calls that read the history, change its policies and revert keys, for the clients and the command line.
+
+A listing or a revert of a prefix is an iterator of calls, one for each page, as in ``listings``. Its later
+pages use the absolute time of the first response, because a time such as "ten minutes ago" would move.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, TypeAlias, TypeVar
+
+from kvgossip.client import listings
+from kvgossip.client.arguments import duration_text, ttl_text
+from kvgossip.client.asking.operation import Action, Operation
+from kvgossip.client.asking.request import Call, Reply, Request, expect
+from kvgossip.client.asking.targets import FLAG, RawText, Text, prefix_text, query_of, target_of
+from kvgossip.client.calls import entry_call
+from kvgossip.client.durations import Duration
+from kvgossip.client.entry import Entry
+from kvgossip.client.errors import InvalidArgument
+from kvgossip.client.history.results import HistoryPolicy, Reverted, Version, VersionPage
+
+T = TypeVar("T")
+Moment: TypeAlias = datetime | Duration | str
+"""A ``datetime`` with a time zone, a duration that counts back from now, or either of them as text."""
+Parameters: TypeAlias = dict[str, Any]
+
+REVERT_WAIT_S = 15.0
+"""A revert first waits for the other members, for about ten seconds at most."""
+NO_VALUE_PROBLEMS = ("no-version-value", "unknown-version")
+"""If reading a version ``is_optional``, such a problem is its result and not an error."""
+
+
+def policies() -> Call[list[HistoryPolicy]]:
+    request = Request("GET", "/v1/history", operation=Operation("policies", "", ""))
+    return _json_call(request, lambda document: [*map(HistoryPolicy.of_json, document["policies"])])
+
+
+def set_policy(
+    kind: str, prefix: Text, keep: Duration | str, limit: int | None
+) -> Call[HistoryPolicy | None]:
+    """``keep`` may be ``off``. The result is the policy that now applies to the prefix."""
+    parameters = {"keep": duration_text("keep", keep), "versions": None if limit is None else str(limit)}
+    request = _prefix_request("PUT", "set-policy", f"history/{kind}", prefix, parameters)
+    return _json_call(request._replace(may_repeat=True), _policy_in)
+
+
+def purge(kind: str, key: Text) -> Call[None]:
+    return _json_call(_key_request("DELETE", "purge", f"history/{kind}", key, {}), lambda _: None)
+
+
+def versions(
+    kind: str, key: Text, since: Moment | None = None, *, conflicts: bool = False
+) -> Call[VersionPage]:
+    """List the versions of a key, newest first. Those that are ``is_missing_body`` need ``get_body``."""
+    parameters = _selection(kind, since, conflicts=conflicts)
+    return _json_call(_key_request("GET", "versions", f"history/{kind}", key, parameters), _version_page)
+
+
+def version_pages(
+    kind: str, prefix: Text, since: Moment | None = None, *, conflicts: bool = False
+) -> Iterator[Call[VersionPage]]:
+    """List the versions of the keys with a prefix. Send each call before you take the next one."""
+    parameters = {**_selection(kind, since, conflicts=conflicts), "limit": listings.PAGE_MAX}
+
+    def finish(page: VersionPage) -> VersionPage:
+        parameters.update(since=page.since, cursor=page.cursor)
+        return page
+
+    while True:
+        request = _prefix_request("GET", "scan-versions", f"history/{kind}", prefix, parameters)
+        yield _json_call(request, lambda document: finish(_version_page(document)), finish)
+        if parameters["cursor"] is None:
+            return
+
+
+def get(kind: str, key: Text, version: Version | str) -> Call[Entry]:
+    """Read the value of one version."""
+    if not isinstance(version, Version | str):
+        raise TypeError(f"version must be a Version or its ID, not {type(version).__name__}")
+    request = _key_request("GET", "version", f"history/{kind}", key, {"version": _id_of(key, version)})
+    read_entry = entry_call(key if isinstance(key, str) else key.decode(errors="replace"), request).read
+
+    def read(reply: Reply) -> Entry:
+        entry = read_entry(reply)
+        if entry is None:
+            raise reply.error()
+        return entry
+
+    return Call(request, read)
+
+
+def is_missing_body(version: Version) -> bool:
+    """Whether the version has a value that the listing left out, because of its size."""
+    return version.body is None and not (version.is_deleted or version.is_purged)
+
+
+def get_body(kind: str, key: Text, version: Version) -> Call[Version | None]:
+    """Add its value to a listed version. It may have been purged since, and None means that it is gone."""
+    call = get(kind, key, version)
+    operation = call.request.operation and call.request.operation._replace(is_optional=True)
+
+    def finish(found: Entry | str) -> Version | None:
+        if isinstance(found, Entry):
+            return replace(version, body=found.body)
+        return replace(version, is_purged=True, size=0) if found == "no-version-value" else None
+
+    def read(reply: Reply) -> Version | None:
+        return finish(reply.problem if reply.problem in NO_VALUE_PROBLEMS else call.read(reply))
+
+    return Call(call.request._replace(operation=operation), read, finish)
+
+
+def revert(kind: str, key: Text, to: Version | Moment, ttl: object, *, dry_run: bool) -> Call[Reverted]:
+    target = _id_of(key, to) if isinstance(to, Version) else _moment_text("to", to)
+    parameters = {"to": target, "ttl": ttl_text(ttl), "dry-run": FLAG if dry_run else None}
+    request = _key_request("POST", "revert", f"revert/{kind}", key, parameters)
+    return _json_call(request._replace(may_repeat=True, wait_s=REVERT_WAIT_S), Reverted.of_json)
+
+
+def revert_pages(kind: str, prefix: Text, to: Moment, *, dry_run: bool) -> Iterator[Call[Reverted]]:
+    """Revert the keys with a prefix. Send each call before you take the next one, then ``join`` the pages."""
+    parameters: Parameters = {"to": _moment_text("to", to), "dry-run": FLAG if dry_run else None}
+
+    def finish(result: tuple[Reverted, str | None]) -> Reverted:
+        page, cursor = result
+        parameters.update(to=_moment_text("to", page.to), cursor=cursor)
+        return page
+
+    while True:
+        request = _prefix_request("POST", "revert-prefix", f"revert/{kind}", prefix, parameters)
+        yield _json_call(
+            request._replace(may_repeat=True, wait_s=REVERT_WAIT_S),
+            lambda document: finish((Reverted.of_json(document), document["cursor"])),
+            finish,
+        )
+        if parameters["cursor"] is None:
+            return
+
+
+def join(pages: Sequence[Reverted]) -> Reverted:
+    """Combine the pages of a revert. The first one has everything that concerns the whole revert."""
+    return replace(pages[0], keys=tuple(key for page in pages for key in page.keys))
+
+
+def _selection(kind: str, since: Moment | None, *, conflicts: bool) -> Parameters:
+    if conflicts and kind == "mv":
+        message = "conflicts does not apply to mv keys, which keep concurrent writes as siblings"
+        raise InvalidArgument(message, status=400, problem="bad-parameter")
+    text = None if since is None else _moment_text("since", since)
+    return {"since": text, "conflicts": FLAG if conflicts else None}
+
+
+def _moment_text(argument: str, moment: object) -> str:
+    """Raises ``TypeError``, or ``ValueError`` for a naive ``datetime``, which could be hours off."""
+    if isinstance(moment, datetime):
+        if moment.utcoffset() is None:
+            raise ValueError(f"{argument} needs a time zone; use datetime.now(UTC), or call astimezone()")
+        return moment.astimezone(UTC).isoformat(timespec="milliseconds")
+    try:
+        return moment if isinstance(moment, str) else duration_text(argument, moment)
+    except TypeError:
+        forms = "a datetime, a timedelta, a number of seconds or a string"
+        raise TypeError(f"{argument} must be {forms}, not {type(moment).__name__}") from None
+
+
+def _id_of(key: Text, version: Version | str) -> str:
+    if isinstance(version, str):
+        return version
+    if isinstance(key, str) and version.key != key:
+        raise ValueError(f"the version belongs to the key {version.key!r}, not to {key!r}")
+    return version.id
+
+
+def _key_request(method: str, action: Action, path: str, key: Text, parameters: Parameters) -> Request:
+    return _request(method, target_of(path, key, parameters), action, path, key, parameters)
+
+
+def _prefix_request(method: str, action: Action, path: str, prefix: Text, parameters: Parameters) -> Request:
+    """The prefix is sent even if it is empty, because a node does not take a missing one for all keys."""
+    checked = prefix if isinstance(prefix, RawText) else prefix_text(prefix)
+    target = f"/v1/{path}?{query_of({'prefix': checked, **parameters})}"
+    return _request(method, target, action, path, checked, parameters)
+
+
+def _request(
+    method: str, target: str, action: Action, path: str, key: Text, parameters: Parameters
+) -> Request:
+    given = {name: value for name, value in parameters.items() if value is not None}
+    return Request(
+        method, target, operation=Operation(action, path.rpartition("/")[2], key, parameters=given)
+    )
+
+
+def _json_call(
+    request: Request, convert: Callable[[dict[str, Any]], T], finish: Callable[[Any], T] | None = None
+) -> Call[T]:
+    def read(reply: Reply) -> T:
+        expect(reply, 200)
+        return convert(reply.json())
+
+    return Call(request, read, finish)
+
+
+def _version_page(document: dict[str, Any]) -> VersionPage:
+    found = [*map(Version.of_json, document["versions"])]
+    return VersionPage(found, _policy_in(document), document["since"], document["cursor"])
+
+
+def _policy_in(document: dict[str, Any]) -> HistoryPolicy | None:
+    return None if document["policy"] is None else HistoryPolicy.of_json(document["policy"])

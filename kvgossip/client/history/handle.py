@@ -1,0 +1,124 @@
+# Generated from async_handle.py by scripts/generate_sync.py.
+# Do not edit: change the source, and run `make generate`.
+"""The methods of ``kv.history`` and ``kv.mv.history``."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from kvgossip.client.durations import Duration
+from kvgossip.client.entry import Entry
+from kvgossip.client.handles import Do
+from kvgossip.client.history import calls
+from kvgossip.client.history.calls import Moment
+from kvgossip.client.history.results import HistoryPolicy, Reverted, Version
+
+
+class History:
+    """The earlier versions of keys, and the way back to them. docs/HISTORY.md is the guide.
+
+    >>> kv.history.enable("config/", keep=timedelta(days=30))
+    >>> kv.history.revert_prefix("config/", to=timedelta(minutes=10))
+
+    A time is a ``datetime`` with a time zone, an RFC 3339 string, or a duration that counts back from now:
+    a ``timedelta``, a number of seconds, or a string such as ``"10m"``.
+    """
+
+    def __init__(self, do: Do, kind: str) -> None:
+        self._do = do
+        self._kind = kind
+
+    def enable(self, prefix: str, *, keep: Duration | str, versions: int | None = None) -> None:
+        """Switch history on for the keys that start with ``prefix``, in the whole cluster.
+
+        Args:
+            keep: How long to keep a version after it was replaced.
+            versions: The maximum number of versions per key. A new policy has 100, and an existing one keeps
+                its limit.
+
+        This needs the permission ``operate``.
+        """
+        self._do(calls.set_policy(self._kind, prefix, keep, versions))
+
+    def disable(self, prefix: str) -> None:
+        """Switch history off for a prefix. Existing versions expire as scheduled.
+
+        The policies of longer prefixes stay in effect. This needs the permission ``operate``.
+        """
+        self._do(calls.set_policy(self._kind, prefix, "off", None))
+
+    def policies(self) -> list[HistoryPolicy]:
+        """Return the policies for this type of key, sorted by prefix."""
+        return [policy for policy in self._do(calls.policies()) if policy.kind == self._kind]
+
+    def versions(
+        self, key: str, *, since: Moment | None = None, conflicts: bool = False, values: bool = True
+    ) -> list[Version]:
+        """Return the versions of a key, newest first.
+
+        Args:
+            since: Return only the versions that were written at this time or later.
+            conflicts: Return only the writes that lost to a concurrent one. It does not apply to ``mv`` keys.
+            values: With False, the values are left out, which is faster if they are large.
+        """
+        page = self._do(calls.versions(self._kind, key, since, conflicts=conflicts))
+        return list(self._complete(page.versions, values=values))
+
+    def scan(
+        self, prefix: str = "", *, since: Moment | None = None, conflicts: bool = False, values: bool = True
+    ) -> Iterator[Version]:
+        """Iterate over the versions of the keys that start with ``prefix``, fetching a page at a time.
+
+        The versions of a key come together, newest first. The arguments are those of ``versions``.
+        """
+        for call in calls.version_pages(self._kind, prefix, since, conflicts=conflicts):
+            page = self._do(call)
+            yield from self._complete(page.versions, values=values)
+
+    def get(self, key: str, version: Version | str) -> Entry:
+        """Return the value of one version with its content type and expiry time.
+
+        Raises ``Conflict`` if it is a delete or was purged, and ``Refused`` if there is no such version.
+        """
+        entry: Entry = self._do(calls.get(self._kind, key, version))
+        return entry
+
+    def revert(
+        self, key: str, to: Version | Moment, *, ttl: Duration | None = None, dry_run: bool = False
+    ) -> Reverted:
+        """Revert a key to a version, given as a ``Version`` or its ID, or to its state at a time.
+
+        The old value is written again, with its content type and expiry time. The node first synchronizes
+        with the other members, which may add ten seconds to the client's ``timeout``.
+
+        Args:
+            ttl: A new TTL for the version. One that has expired since needs it, or ``Conflict`` is raised.
+            dry_run: Report what would be done, and change nothing.
+        """
+        result: Reverted = self._do(calls.revert(self._kind, key, to, ttl, dry_run=dry_run))
+        return result
+
+    def revert_prefix(self, prefix: str, to: Moment, *, dry_run: bool = False) -> Reverted:
+        """Revert the keys that start with ``prefix`` to their state at a time, deleting those created since.
+
+        This is not atomic, but it is safe to repeat with the same absolute time. An empty prefix stands for
+        all keys. Raises ``Conflict`` if history was switched on after that time.
+        """
+        pages = calls.revert_pages(self._kind, prefix, to, dry_run=dry_run)
+        return calls.join([self._do(call) for call in pages])
+
+    def purge(self, key: str) -> None:
+        """Erase all values in the history of a key, on every node. Authors and times stay.
+
+        The current value is not changed, and old backups keep the bytes. This needs the permission
+        ``operate``.
+        """
+        self._do(calls.purge(self._kind, key))
+
+    def _complete(self, listed: Iterable[Version], *, values: bool) -> Iterator[Version]:
+        """Fetch the values that are too large for a listing."""
+        for version in listed:
+            found: Version | None = version if values else replace(version, body=None)
+            if values and calls.is_missing_body(version):
+                found = self._do(calls.get_body(self._kind, version.key, version))
+            if found is not None:
+                yield found

@@ -1,0 +1,175 @@
+"""What the history of keys returns: versions, policies and the outcome of a revert."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any, Literal, TypeAlias
+
+from kvgossip.client.entry import Entry
+from kvgossip.client.values import decode
+
+VersionState: TypeAlias = Literal["current", "replaced", "lost", "unknown"]
+VersionSource: TypeAlias = Literal["write", "late", "snapshot"]
+RevertAction: TypeAlias = Literal[
+    "unchanged", "restore", "delete", "expired", "not-reached", "incremented", "purged", "changed"
+]
+_FAILURES = ("not-reached", "incremented", "purged", "changed")
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """One version of a key: a value or a delete, with its time and author."""
+
+    key: str
+    id: str
+    """Identifies the version, such as ``31c9f0a2b7d84e15-88``."""
+    stamp: str
+    """The timestamp of the write, as ``milliseconds.counter``."""
+    state: VersionState
+    """``lost`` means overwritten by a concurrent write, and ``unknown`` either that or ``replaced``."""
+    source: VersionSource
+    """``write`` if it was recorded when it was written, ``late`` if it has no record of that time, and
+    ``snapshot`` if it is the result of increments or touches. Only a ``write`` has an author."""
+    node: str | None
+    """The node that accepted the write, or None if that is not known."""
+    account: str | None
+    """The account that made the write, or None if there was none or it is not known."""
+    parents: tuple[str, ...]
+    """The IDs of the versions that the write replaced on its node."""
+    lost_to: str | None = None
+    """For a lost write, the ID of the concurrent write that won."""
+    is_deleted: bool = False
+    is_purged: bool = False
+    type: str = ""
+    """The content type, which is empty for a delete."""
+    size: int = 0
+    """The length of the value in bytes, or 0 if it was deleted or purged."""
+    expires_ms: int | None = None
+    """The expiry time in milliseconds since the Unix epoch, or None if the value had no TTL."""
+    body: bytes | None = None
+    """The raw bytes of the value. None if it was deleted or purged, or listed with ``values=False``."""
+
+    @property
+    def value(self) -> Any:
+        """The value, decoded by its content type as in ``get``. None if ``body`` is None."""
+        return None if self.body is None else decode(self.body, self.type)
+
+    @property
+    def time_ms(self) -> int:
+        """The time of the write in milliseconds since the Unix epoch."""
+        return int(self.stamp.partition(".")[0])
+
+    @property
+    def time(self) -> datetime:
+        """The time of the write, in UTC."""
+        return _EPOCH + timedelta(milliseconds=self.time_ms)
+
+    @classmethod
+    def of_json(cls, item: Mapping[str, Any]) -> "Version":
+        """Build a version from an item of a listing, which may lack the value."""
+        has_body = "value" in item or "value_base64" in item
+        return cls(
+            key=item["key"],
+            id=item["version"],
+            stamp=item["stamp"],
+            state=item["state"],
+            source=item["source"],
+            node=item["node"],
+            account=item["account"],
+            parents=tuple(item["parents"]),
+            lost_to=item.get("lost_to"),
+            is_deleted=item["deleted"],
+            is_purged=item.get("purged", False),
+            type=item.get("type", ""),
+            size=item.get("size", 0),
+            expires_ms=item.get("expires_ms"),
+            body=Entry.of_json(item["key"], item).body if has_body else None,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryPolicy:
+    """How much history the cluster keeps for the keys that start with ``prefix``. The longest prefix wins."""
+
+    kind: str
+    """``kv`` or ``mv``."""
+    prefix: str
+    keep_ms: int
+    """How long a version is kept after it was replaced. 0 exempts these keys from a shorter prefix."""
+    versions: int
+    """The maximum number of versions per key."""
+    since_ms: int
+    """The earliest time to which the keys can be reverted, in milliseconds since the Unix epoch."""
+
+    @classmethod
+    def of_json(cls, item: Mapping[str, Any]) -> "HistoryPolicy":
+        return cls(item["kind"], item["prefix"], item["keep_ms"], item["versions"], item["since_ms"])
+
+
+@dataclass(frozen=True, slots=True)
+class VersionPage:
+    """One response of a listing. ``policy`` is the one that covers its key, or its whole prefix."""
+
+    versions: list[Version]
+    policy: HistoryPolicy | None
+    since: str | None
+    cursor: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class RevertedKey:
+    """What a revert did with one key, or would do in a dry run."""
+
+    key: str
+    action: RevertAction
+    """``restore`` and ``delete`` write the key. docs/HISTORY.md explains why the others leave it alone."""
+    versions: tuple[str, ...] = ()
+    """The IDs of the versions that were restored, or would have been."""
+    is_unrecorded: bool = False
+    """True if the write of the revert is itself missing from the history."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reverted:
+    """The result of a revert. Check ``is_complete``: a key that cannot be reverted raises no exception."""
+
+    to: datetime | None
+    """The time that the keys were reverted to, or None for a version. Pass it on after a dry run."""
+    keys: tuple[RevertedKey, ...]
+    """Of a prefix, the keys that were already in the right state are left out."""
+    unsynchronized: tuple[str, ...] = ()
+    """The members whose latest writes the revert may have missed."""
+    not_covered: tuple[tuple[str, str], ...] = ()
+    """``(kind, name)`` for up to 100 sets and 100 maps under the prefix. They have no history."""
+    is_beyond_retention: bool = False
+    """True if the history of some keys may have expired entirely, so that ``keys`` may be incomplete."""
+
+    @property
+    def written(self) -> tuple[RevertedKey, ...]:
+        """The keys that were restored or deleted."""
+        return tuple(one for one in self.keys if one.action in ("restore", "delete"))
+
+    @property
+    def failed(self) -> tuple[RevertedKey, ...]:
+        """The keys that could not be reverted. A key whose old value has expired since is not among them."""
+        return tuple(one for one in self.keys if one.action in _FAILURES)
+
+    @property
+    def is_complete(self) -> bool:
+        """True if no key has failed, and the time is within the retention period."""
+        return not (self.failed or self.is_beyond_retention)
+
+    @classmethod
+    def of_json(cls, document: Mapping[str, Any]) -> "Reverted":
+        keys = (
+            RevertedKey(one["key"], one["action"], tuple(one["versions"]), one.get("unrecorded", False))
+            for one in document["keys"]
+        )
+        return cls(
+            document["to"] and datetime.fromisoformat(document["to"]),
+            tuple(keys),
+            tuple(document["unsynchronized"]),
+            tuple((one["kind"], one["key"]) for one in document["not_covered"]),
+            document["is_beyond_retention"],
+        )

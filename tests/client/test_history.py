@@ -1,0 +1,201 @@
+"""``kv.history``: the same results from both clients and from an embedded node."""
+
+import asyncio
+from datetime import datetime, timedelta
+from uuid import uuid4
+
+import pytest
+
+from kvgossip import AsyncClient, Client, Conflict, InvalidArgument, Node, Refused, RevertedKey
+from kvgossip.client import listings
+from kvgossip.client.history import calls
+from kvgossip.errors import EncodingError
+from kvgossip.node.history.recorder import Recorder
+from kvgossip.service.history import revert, versions
+from tests.client.conftest import Blocking
+from tests.client.moments import moment
+
+LARGE = bytes(range(256)) * 40
+
+
+@pytest.fixture(scope="module")
+def embedded(loop):
+    node = Blocking(Node(node="n1", peer_listen="127.0.0.1:0"), loop)
+    with node:
+        yield node
+
+
+@pytest.fixture(params=["Client", "AsyncClient", "Node"])
+def kv(request, served, loop):
+    if request.param == "Node":
+        yield request.getfixturevalue("embedded")
+        return
+    url = f"http://127.0.0.1:{served.port}"
+    client = Client(url) if request.param == "Client" else Blocking(AsyncClient(url), loop)
+    with client:
+        yield client
+
+
+@pytest.fixture
+def p(kv):
+    """A prefix of this test alone, with history."""
+    prefix = f"{uuid4().hex} ü+/"
+    kv.history.enable(prefix, keep=timedelta(days=1))
+    return prefix
+
+
+def test_policies_are_set_listed_and_removed(kv, p):
+    def own(history):
+        return [(one.prefix, one.keep_ms, one.versions) for one in history.policies() if p in one.prefix]
+
+    kv.history.enable(p, keep="2h", versions=5)
+    kv.history.disable(p + "secrets/")
+    kv.mv.history.enable(p, keep=60)
+    assert own(kv.history) == [(p, 7_200_000, 5), (p + "secrets/", 0, 100)]
+    assert own(kv.mv.history) == [(p, 60_000, 100)]
+    kv.mv.history.disable(p)
+    assert own(kv.mv.history) == []
+
+
+def test_versions_have_their_values_whatever_the_size(kv, p):
+    key = p + "a"
+    kv.set(key, {"n": 1}, ttl=3_600)
+    expires_ms, between = kv.get_entry(key).expires_ms, moment()
+    kv.set(key, LARGE)
+    kv.delete(key)
+    deleted, large, first = found = kv.history.versions(key)
+    assert [one.value for one in found] == [None, LARGE, {"n": 1}]
+    assert [one.state for one in found] == ["current", "replaced", "replaced"]
+    assert (deleted.is_deleted, deleted.parents, large.size) == (True, (large.id,), len(LARGE))
+    assert (first.node, first.account, first.source, first.expires_ms) == ("n1", None, "write", expires_ms)
+    assert first.time < between < large.time
+    assert kv.history.versions(key, since=between) == [deleted, large]
+    assert kv.history.versions(key, conflicts=True) == []
+    assert [one.body for one in kv.history.versions(key, values=False)] == [None] * 3
+    assert kv.history.get(key, first.id).value == {"n": 1}
+    with pytest.raises(Conflict, match="is a delete"):
+        kv.history.get(key, deleted)
+    with pytest.raises(Refused, match="no version") as refusal:
+        kv.history.get(key, "abcd-999999")
+    assert (refusal.value.status, refusal.value.problem) == (404, "unknown-version")
+
+
+def test_a_value_that_is_purged_during_a_listing_is_shown_as_purged(kv, p):
+    for _ in range(2):
+        kv.set(p + "a", LARGE)
+    listing = kv.history.scan(p)
+    assert next(listing).body == LARGE
+    kv.history.purge(p + "a")
+    assert [(one.is_purged, one.body) for one in listing] == [(True, None)]
+    assert [one.is_purged for one in kv.history.versions(p + "a")] == [True, True]
+    assert kv.get(p + "a") == LARGE
+
+
+def test_later_pages_use_the_absolute_time_of_the_first(kv, p, monkeypatch):
+    asked = []
+
+    def spy(text, wall_ms, parse=versions.parse_time_ms):
+        asked.append(text)
+        return parse(text, wall_ms)
+
+    for module in (versions, revert):
+        monkeypatch.setattr(module, "parse_time_ms", spy)
+        monkeypatch.setattr(module, "PAGE_S", 0)
+    monkeypatch.setattr(listings, "PAGE_MAX", 1)
+    for name in "abc":
+        kv.set(p + name, name)
+    moment()
+    assert [one.value for one in kv.history.scan(p, since="1h")] == ["a", "b", "c"]
+    assert (asked[0], len(set(asked[1:]))) == ("1h", 1)
+    assert datetime.fromisoformat(asked[1])
+    asked.clear()
+    result = kv.history.revert_prefix(p, 0)
+    assert (asked[0], {datetime.fromisoformat(text) for text in asked[1:]}) == ("0", {result.to})
+
+
+def test_a_key_is_reverted_to_a_version_or_a_time(kv, p):
+    key = p + "a"
+    kv.set(key, "<p>", type="text/html")
+    before = moment()
+    kv.set(key, "new")
+    new, old = kv.history.versions(key)
+    assert kv.history.revert(key, old, dry_run=True).keys == (RevertedKey(key, "restore", (old.id,)),)
+    assert kv.get(key) == "new"
+    assert kv.history.revert(key, before).to == before
+    assert (kv.get(key), kv.get_entry(key).type) == ("<p>", "text/html")
+    assert kv.history.revert(key, new.id, ttl=timedelta(hours=1)).is_complete
+    assert (kv.get(key), bool(kv.get_entry(key).expires_ms)) == ("new", True)
+
+
+def test_the_revert_of_a_prefix_reports_all_its_pages(kv, p, monkeypatch):
+    monkeypatch.setattr(revert, "PAGE_S", 0)
+    for name in ("deleted", "purged", "same"):
+        kv.set(p + name, name)
+    members = getattr(kv, "inner", kv).sets[p + "set"]
+    if isinstance(kv, Blocking):
+        kv._wait(members.add("x"))
+    else:
+        members.add("x")
+    before = moment()
+    kv.delete(p + "deleted")
+    kv.set(p + "created", 1)
+    kv.set(p + "purged", 2)
+    kv.history.purge(p + "purged")
+    result = kv.history.revert_prefix(p, before)
+    assert {one.key: one.action for one in result.written} == {
+        p + "created": "delete",
+        p + "deleted": "restore",
+    }
+    assert [(one.key, one.action) for one in result.failed] == [(p + "purged", "purged")]
+    assert (result.is_complete, result.not_covered) == (False, (("set", p + "set"),))
+    assert dict(kv.items(p)) == {p + "deleted": "deleted", p + "purged": 2, p + "same": "same"}
+    with pytest.raises(Conflict, match="earliest allowed time"):
+        kv.history.revert_prefix(p, timedelta(hours=1))
+
+
+def test_siblings_are_reverted_together(kv, p):
+    kv.mv.history.enable(p, keep="1d")
+    for value in ("milk", "eggs"):
+        kv.mv.set(p + "cart", value)
+    before = moment()
+    kv.mv.delete(p + "cart")
+    assert len(kv.mv.history.versions(p + "cart")[0].parents) == 2
+    kv.mv.history.revert(p + "cart", before)
+    assert sorted(kv.mv.get(p + "cart").values) == ["eggs", "milk"]
+    with pytest.raises(InvalidArgument, match="siblings"):
+        kv.mv.history.versions(p + "cart", conflicts=True)
+
+
+def test_an_unrecorded_write_is_reported(kv, p, monkeypatch, caplog):
+    def fail(*_, **__):
+        raise EncodingError("a damaged record")
+
+    for name in "abc":
+        assert not kv.set(p + name, 1).is_unrecorded
+    monkeypatch.setattr(Recorder, "_record", fail)
+    assert kv.set(p + "d", 1).is_unrecorded
+    assert kv.batch().delete(p + "a").run()[0].is_unrecorded
+    kv.delete(p + "b")
+    assert kv.delete_prefix(p) == 2
+    assert [one.args for one in caplog.records if one.name == "kvgossip.client"] == [(1,), (2,)]
+
+
+def test_arguments_that_would_widen_or_shift_a_revert_are_rejected():
+    with pytest.raises(TypeError, match="prefix"):
+        next(calls.revert_pages("kv", None, "10m", dry_run=False))
+    with pytest.raises(TypeError, match="to must be a datetime"):
+        calls.revert("kv", "a", None, None, dry_run=False)
+    with pytest.raises(ValueError, match="time zone"):
+        calls.revert("kv", "a", datetime.fromisoformat("2026-12-26T10:04:11"), None, dry_run=False)
+
+
+@pytest.mark.long
+def test_a_revert_may_synchronize_for_longer_than_the_timeout(connect, served, monkeypatch):
+    async def synchronize(_):
+        await asyncio.sleep(1.2)
+        return ["n2"]
+
+    url = f"http://127.0.0.1:{served.port}"
+    connect(url).history.enable("slow/", keep="1d")
+    monkeypatch.setattr(revert, "synchronize", synchronize)
+    assert connect(url, timeout=1).history.revert_prefix("slow/", moment()).unsynchronized == ("n2",)
