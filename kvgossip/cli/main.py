@@ -42,6 +42,8 @@ GROUPS = {
         "watch": "keys.watch",
         "run": "keys.run",
         "trace": "keys.trace",
+        "history": "history.command",
+        "revert": "history.revert",
     },
     "Counters, sets and maps": {
         "add": "collections.add",

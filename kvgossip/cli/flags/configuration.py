@@ -63,6 +63,10 @@ _OF_BENCHMARKS = (
     *("node_count", "key_count", "difference_count", "run_count", "partition_s", "plot_file"),
     *("rtt_ms", "link_bytes_per_s", "explicit_url"),
 )
+_OF_HISTORY = (
+    *("history_keep", "history_versions", "history_since", "shows_diff", "only_conflicts", "purges"),
+    "revert_to",
+)
 ABOUT_ONE_CALL = (
     "count",
     "format",
@@ -76,6 +80,7 @@ ABOUT_ONE_CALL = (
     *_OF_INVITATIONS,
     *_OF_ACCOUNTS,
     *_OF_BENCHMARKS,
+    *_OF_HISTORY,
 )
 """Flags that are no settings: a variable that somebody has forgotten would let every value expire."""
 _NO_SETTINGS = ("help", "version", "config", "print_config", *ABOUT_ONE_CALL)

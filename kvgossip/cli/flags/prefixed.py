@@ -17,14 +17,21 @@ LOOKUPS_MAX = 3
 
 def add_keys_or_prefix(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("names", metavar="KEY", nargs="*", help="one or more keys")
-    parser.add_argument(
-        "--prefix",
-        nargs="?",
-        action=_TakePrefix,
-        help="select all keys that start with PREFIX, instead of naming them",
-    )
-    parser.set_defaults(is_prefix=False)
-    add_mv(parser)
+    _add_prefix(parser)
+
+
+def add_key_or_prefix(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", nargs="?", help="the name of the key")
+    _add_prefix(parser)
+
+
+def chosen_key_or_prefix(arguments: argparse.Namespace) -> tuple[str | None, str | None]:
+    """The key and the prefix of ``add_key_or_prefix``. Ends the command if both are given."""
+    if arguments.is_prefix:
+        return None, _only_prefix(arguments, [] if arguments.key is None else [arguments.key])
+    if arguments.key == "":
+        arguments.parser.error("the KEY is empty; --prefix '' selects all keys")
+    return arguments.key, None
 
 
 def chosen_prefix(arguments: argparse.Namespace) -> str | None:
@@ -33,10 +40,7 @@ def chosen_prefix(arguments: argparse.Namespace) -> str | None:
         if not arguments.names:
             arguments.parser.error("specify a KEY or --prefix PREFIX")
         return None
-    given: list[str] = [*arguments.names, *([] if arguments.prefix is None else [arguments.prefix])]
-    if len(given) != 1:
-        arguments.parser.error("--prefix takes one prefix and no KEY, as in --prefix app/")
-    return given[0]
+    return _only_prefix(arguments, arguments.names)
 
 
 def warn_of_patterns(prefixes: str | list[str] | None) -> None:
@@ -55,6 +59,24 @@ def explain_pattern(prefix: str) -> bool:
         advice = f"try {quote(start)}" if start else "a prefix is the start of a key, such as flags/"
         note(f"{quote(prefix)} is taken as a literal prefix, not as a pattern; {advice}")
     return start != prefix
+
+
+def _add_prefix(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--prefix",
+        nargs="?",
+        action=_TakePrefix,
+        help="select all keys that start with PREFIX, instead of naming them",
+    )
+    parser.set_defaults(is_prefix=False)
+    add_mv(parser)
+
+
+def _only_prefix(arguments: argparse.Namespace, names: list[str]) -> str:
+    given: list[str] = [*names, *([] if arguments.prefix is None else [arguments.prefix])]
+    if len(given) != 1:
+        arguments.parser.error("--prefix takes one prefix and no KEY, as in --prefix app/")
+    return given[0]
 
 
 class _TakePrefix(LastWins):

@@ -82,6 +82,8 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
                 else ""
             )
             raise CommandError(f"{refusal}{so_far}", refusal.code)
+        if "Kv-Unrecorded" in reply.headers:
+            _warn_of_unrecorded(key)
         hint = None
         if is_missing:
             from kvgossip.cli.keys.hints import meant_as_prefix, wrong_type
@@ -95,6 +97,13 @@ def _delete_keys(arguments: argparse.Namespace) -> ExitCode:
         if reply.context is not None:
             print(reply.context)
     return ExitCode.OK
+
+
+def _warn_of_unrecorded(keys: str) -> None:
+    note(
+        f"the node could not record the delete of {keys} in the history, so `kvgossip revert` may be unable"
+        " to undo it; check whether its disk is full"
+    )
 
 
 KEYS_PER_S_MIN = 500
@@ -125,6 +134,8 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     deleted, kept = (int(str(answer[field])) for field in ("deleted", "kept"))
     stays = f"; {counted(kept, 'key')} written meanwhile stayed" if kept else ""
     print(f"deleted {counted(deleted, 'key')}{stays}")
+    if answer.get("unrecorded"):
+        _warn_of_unrecorded(counted(answer["unrecorded"], "key"))
     is_explained = not count and explain_pattern(prefix)
     if not is_explained and (not count or is_interactive()):
         from kvgossip.cli.keys.hints import note_other_types

@@ -1,0 +1,129 @@
+"""``kvgossip history``: list the versions of keys, set the policies that record them, or purge a key."""
+
+import argparse
+
+from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind, milliseconds, positive_count
+from kvgossip.cli.flags.prefixed import add_key_or_prefix, chosen_key_or_prefix
+from kvgossip.cli.history.times import FORMS, since_text
+from kvgossip.cli.terminal.exit_code import ExitCode
+
+
+def add_command(commands: Commands) -> None:
+    parser = commands.add_parser(
+        "history",
+        help="show who changed a key and when, or switch history on",
+        description="Lists the versions of a key, or of all keys under a prefix, newest first. Times are in"
+        " UTC. `kvgossip revert` brings a version back. Long values are shortened in the table, and -o json"
+        " has them in full."
+        "\n\nHistory is off by default. --keep switches it on for a prefix, in the whole cluster, and the"
+        " longest prefix wins. Without arguments, the command lists these policies. --keep, --versions and"
+        " --purge need the permission `operate`.",
+        epilog="examples:\n  kvgossip history --keep 30d --prefix config/\n  kvgossip history config/db/host"
+        "\n  kvgossip history --prefix config/ --since 1h --diff"
+        "\n  kvgossip history --prefix config/ --conflicts\n  kvgossip history --purge config/db/password",
+    )
+    add_key_or_prefix(parser)
+    parser.add_argument(
+        "--since",
+        dest="history_since",
+        metavar="TIME",
+        help=f"list only the versions since TIME: {FORMS}",
+    )
+    parser.add_argument(
+        "--diff", dest="shows_diff", action="store_true", help="show what each version changed, as a diff"
+    )
+    parser.add_argument(
+        "--conflicts",
+        dest="only_conflicts",
+        action="store_true",
+        help="list only the writes that lost to a concurrent write, with their values",
+    )
+    parser.add_argument(
+        "--keep",
+        dest="history_keep",
+        metavar="DURATION",
+        type=_keep,
+        help="with --prefix, keep each version for this long after it was replaced, such as 30d; `off` stops"
+        " recording",
+    )
+    parser.add_argument(
+        "--versions",
+        dest="history_versions",
+        metavar="N",
+        type=positive_count,
+        help="with --prefix, keep at most N versions per key (default: 100, or the policy's current limit)",
+    )
+    parser.add_argument(
+        "--purge",
+        dest="purges",
+        action="store_true",
+        help="erase all values in the history of KEY, on every node; the current value is not changed",
+    )
+    add_output(parser, "table")
+    add_url(parser)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    since = None if arguments.history_since is None else since_text(arguments.history_since)
+    key, prefix = chosen_key_or_prefix(arguments)
+    changing = _given(
+        {
+            "--purge": arguments.purges,
+            "--keep": arguments.history_keep,
+            "--versions": arguments.history_versions,
+        }
+    )
+    listing = _given(
+        {
+            "--since": since,
+            "--diff": arguments.shows_diff,
+            "--conflicts": arguments.only_conflicts,
+        }
+    )
+    _check_flags(arguments, changing, listing, has_key=key is not None, has_prefix=prefix is not None)
+    from kvgossip.cli.client.client import Client
+    from kvgossip.cli.history import policies, versions
+
+    client, kind, output = Client(arguments.url), key_kind(arguments), arguments.output
+    if key is not None and changing:
+        policies.purge(client, kind, key, output)
+    elif prefix is not None and changing:
+        policies.change(client, kind, prefix, arguments.history_keep, arguments.history_versions, output)
+    elif key is None and prefix is None and not listing:
+        policies.show(client, output, only_mv=arguments.mv)
+    else:
+        query = versions.Query(kind, key, prefix or "", since, arguments.only_conflicts)
+        versions.show(client, query, output, with_diff=arguments.shows_diff)
+    return ExitCode.OK
+
+
+def _given(flags: dict[str, object]) -> list[str]:
+    return [flag for flag, value in flags.items() if value]
+
+
+def _check_flags(
+    arguments: argparse.Namespace, changing: list[str], listing: list[str], *, has_key: bool, has_prefix: bool
+) -> None:
+    """End the command with a usage error if the flags contradict each other."""
+    error = arguments.parser.error
+    others = [*(changing[1:] if arguments.purges else ()), *listing]
+    if changing and others:
+        error(f"{changing[0]} cannot be combined with {others[0]}")
+    if arguments.purges and not has_key:
+        error("--purge takes one KEY and no prefix, as in --purge config/db/password")
+    if changing and not arguments.purges and not has_prefix:
+        error(f"{changing[0]} requires --prefix PREFIX; --prefix '' covers all keys")
+    if arguments.history_keep == "off" and arguments.history_versions:
+        error("--keep off cannot be combined with --versions")
+    if arguments.only_conflicts and arguments.mv:
+        error(
+            "--conflicts cannot be combined with --mv: a multi-value key keeps concurrent writes as siblings"
+        )
+
+
+def _keep(text: str) -> str:
+    """A duration or ``off``. The node checks its range. Raises ``ArgumentTypeError``."""
+    if text != "off":
+        milliseconds(text)
+    return text

@@ -1,0 +1,92 @@
+"""``kvgossip history --diff``: what each version changed, as a unified diff against its parent."""
+
+from collections.abc import Iterator, Sequence
+from difflib import unified_diff
+
+from kvgossip.cli.client.client import Client, raw
+from kvgossip.cli.history.table import ShortIds
+from kvgossip.cli.history.times import shown_time
+from kvgossip.cli.history.values import description, text_of, with_body
+from kvgossip.client.history import calls
+from kvgossip.client.history.results import Version
+
+NO_VALUE = "/dev/null"
+
+
+class Differ:
+    """Compares versions with their parents, which it fetches if a filter has left them out of the listing."""
+
+    def __init__(self, client: Client, kind: str, listed: Sequence[Version]) -> None:
+        self.short = ShortIds(listed)
+        self._client = client
+        self._kind = kind
+        self._known = {(version.key, version.id): version for version in listed}
+        self._complete_keys: set[str] = set()
+
+    def lines(self, version: Version) -> Iterator[str]:
+        """The diff of a version that has its body. The lines are not escaped."""
+        if version.is_purged:
+            yield "the value was purged"
+            return
+        if not version.parents:
+            if version.source != "write":
+                yield "the previous version is not known"
+            yield from self._compare(None, version)
+        # Of a kv key's two parents, the second is what increments or touches had made of the first.
+        for parent_id in version.parents if self._kind == "mv" else version.parents[-1:]:
+            parent = self._find(version.key, parent_id)
+            if parent is None or parent.is_purged:
+                fate = "is not in the history" if parent is None else "was purged"
+                yield f"the previous version, {self.short(parent_id)}, {fate}"
+                parent = None
+            yield from self._compare(parent, version)
+
+    def _find(self, key: str, version_id: str) -> Version | None:
+        if (key, version_id) not in self._known and key not in self._complete_keys:
+            self._complete_keys.add(key)
+            page = self._client.call(calls.versions(self._kind, raw(key.encode())))
+            self._known |= {(key, version.id): version for version in page.versions}
+        found = self._known.get((key, version_id))
+        return found and with_body(self._client, self._kind, found)
+
+    def _compare(self, parent: Version | None, version: Version) -> Iterator[str]:
+        old, new = (None if one is None or one.is_deleted else one for one in (parent, version))
+        if old is None and new is None:
+            yield "deleted"
+            return
+        if old is not None and new is not None and old.type != new.type:
+            yield f"content type: {old.type} -> {new.type}"
+        if new is not None and (old and old.expires_ms) != new.expires_ms:
+            yield f"expires: {f'{_expiry(old)} -> ' if old else ''}{_expiry(new)}"
+        old_text, new_text = ("" if one is None else text_of(one) for one in (old, new))
+        if old is not None and new is not None and old.body == new.body:
+            yield "the value is unchanged"
+            return
+        yield f"--- {self._label(old)}"
+        yield f"+++ {self._label(new)}"
+        if old_text is None or new_text is None:
+            yield from (sign + description(one) for sign, one in (("-", old), ("+", new)) if one is not None)
+        else:
+            yield from _hunks(old_text, new_text)
+
+    def _label(self, version: Version | None) -> str:
+        return NO_VALUE if version is None else f"{version.key}\t{self.short(version.id)}"
+
+
+def _expiry(version: Version) -> str:
+    return f"{shown_time(version.expires_ms)} UTC" if version.expires_ms else "never"
+
+
+def _hunks(old: str, new: str) -> Iterator[str]:
+    """Most values have no final newline, so its absence is marked only if the other side has one."""
+    marks_end = bool(old and new) and old.endswith("\n") != new.endswith("\n")
+    lines = unified_diff(_lines(old, marks_end=marks_end), _lines(new, marks_end=marks_end), lineterm="")
+    for line in list(lines)[2:]:
+        yield from line.split("\n")
+
+
+def _lines(text: str, *, marks_end: bool) -> list[str]:
+    lines = text.removesuffix("\n").split("\n") if text else []
+    if marks_end and not text.endswith("\n"):
+        lines[-1] += "\n\\ No newline at end of value"
+    return lines

@@ -1,0 +1,97 @@
+"""The parts of ``kvgossip history`` for operators: listing and changing the policies, and purging a key."""
+
+from dataclasses import asdict
+from shlex import quote
+
+from kvgossip.cli.client.client import Client, raw
+from kvgossip.cli.history.times import shown_time
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.output import escape, note, print_array, print_json, print_rows
+from kvgossip.client.history import calls
+from kvgossip.client.history.results import HistoryPolicy
+
+_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
+
+
+def show(client: Client, output: str, *, only_mv: bool) -> None:
+    found = [policy for policy in client.call(calls.policies()) if policy.kind == "mv" or not only_mv]
+    if output == "json":
+        print_array(map(asdict, found))
+    elif found:
+        rows = [_row(policy, is_plain=output == "plain") for policy in found]
+        print_rows(output, ("PREFIX", "TYPE", "KEEP", "VERSIONS", "SINCE (UTC)"), rows)
+    if not found:
+        kind = "mv" if only_mv else "kv"
+        note(f"history is off for {described_keys(kind, '')}; {how_to_switch_on(kind, 'PREFIX')}")
+
+
+def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int | None, output: str) -> None:
+    """Set the policy of a prefix. Without ``keep``, only the limit of an existing one changes."""
+    known = [policy for policy in client.call(calls.policies()) if policy.kind == kind and policy.keep_ms]
+    if keep is None:
+        keep = next((_keep_text(policy) for policy in known if policy.prefix == prefix), None)
+    if keep is None:
+        raise CommandError("this prefix has no policy yet, so --versions needs --keep too", ExitCode.USAGE)
+    policy = client.call(calls.set_policy(kind, raw(prefix), keep, limit))
+    keys = escape(described_keys(kind, prefix))
+    if output == "json":
+        print_json(policy and asdict(policy))
+    elif policy is not None:
+        print(
+            f"history is on for {keys}: replaced versions are kept for {_keep_text(policy)}, at most"
+            f" {policy.versions:,} per key"
+        )
+    elif any(prefix.startswith(one.prefix) for one in known):
+        print(f"history is off for {keys}; existing versions expire as scheduled")
+    else:
+        print(f"there was no policy for {keys}, so nothing was changed")
+    longer = [quote(one.prefix) for one in known if one.prefix != prefix and one.prefix.startswith(prefix)]
+    if longer:
+        note(f"longer prefixes keep their own policies: {', '.join(longer)}")
+
+
+def purge(client: Client, kind: str, key: str, output: str) -> None:
+    client.call(calls.purge(kind, raw(key)))
+    if output == "json":
+        print_json({"kind": kind, "key": key, "purged": True})
+    else:
+        print(f"purged the values in the history of {escape(key)}")
+    note(
+        "the current value is unchanged. Old backups keep the bytes, and so does each node's disk until its"
+        " next compaction (`kvgossip compact`)"
+    )
+    if _is_unknown(client, kind, key):
+        note(f"this node has no versions of {quote(key)}; check the name, and whether it needs --mv")
+
+
+def described_keys(kind: str, prefix: str) -> str:
+    """For example ``the keys under config/``."""
+    keys = "multi-value keys" if kind == "mv" else "keys"
+    return f"the {keys} under {quote(prefix)}" if prefix else f"all {keys}"
+
+
+def how_to_switch_on(kind: str, prefix: str) -> str:
+    if kind == "mv":
+        return f"to switch it on, run `kvgossip history --mv --keep 30d --prefix {quote(prefix)}`"
+    return f"to switch it on, run `kvgossip history --keep 30d --prefix {quote(prefix)}`"
+
+
+def _is_unknown(client: Client, kind: str, key: str) -> bool:
+    """A purge of a misspelled key succeeds, and must not make the operator think that a secret is gone."""
+    try:
+        return not client.call(calls.versions(kind, raw(key))).versions
+    except CommandError:  # an operator need not have the permission to read the key
+        return False
+
+
+def _row(policy: HistoryPolicy, *, is_plain: bool) -> tuple[str, ...]:
+    prefix = policy.prefix if policy.prefix or is_plain else "(all keys)"
+    if not policy.keep_ms:
+        return prefix, policy.kind, "off", "-", "-"
+    return prefix, policy.kind, _keep_text(policy), str(policy.versions), shown_time(policy.since_ms)
+
+
+def _keep_text(policy: HistoryPolicy) -> str:
+    """The retention period, exactly and as ``--keep`` takes it."""
+    unit = next(unit for unit, unit_ms in _UNITS_MS.items() if policy.keep_ms % unit_ms == 0)
+    return f"{policy.keep_ms // _UNITS_MS[unit]}{unit}"

@@ -1,0 +1,112 @@
+"""``kvgossip revert``: bring back one version of a key, or the state of a key or a prefix at a given time."""
+
+import argparse
+import sys
+from typing import TYPE_CHECKING
+
+from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind
+from kvgossip.cli.flags.prefixed import add_key_or_prefix, chosen_key_or_prefix, explain_pattern
+from kvgossip.cli.history.times import FORMS, to_text
+from kvgossip.cli.keys.writing import add_ttl
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.output import confirm, escape
+from kvgossip.cli.terminal.plural import counted
+
+if TYPE_CHECKING:
+    from kvgossip.cli.client.client import Client
+    from kvgossip.client.history.calls import Moment
+    from kvgossip.client.history.results import Reverted
+
+
+def add_command(commands: Commands) -> None:
+    parser = commands.add_parser(
+        "revert",
+        help="restore an earlier version of a key, or a prefix as it was",
+        description="Writes the old values again, with their content types and expiry times, and deletes the"
+        " keys that were created since. History must have been on at that time; see `kvgossip history`. A"
+        " revert is recorded like any other write, so it can be undone too."
+        "\n\nWith --prefix, the command asks for confirmation on a terminal. Sets and maps are not covered. A"
+        " value that has expired since is skipped. Keys that cannot be reverted are listed and left alone,"
+        " and the exit code is then 1.",
+        epilog="examples:\n  kvgossip revert config/db/host --to 7be0-12"
+        "\n  kvgossip revert --prefix config/ --to 10m --dry-run"
+        "\n  kvgossip revert --prefix config/ --to '2026-12-26 10:04:11' --yes",
+    )
+    add_key_or_prefix(parser)
+    parser.add_argument(
+        "--to",
+        dest="revert_to",
+        metavar="VERSION|TIME",
+        required=True,
+        help=f"a version of KEY as `kvgossip history` shows it, or {FORMS} and includes that whole second",
+    )
+    parser.add_argument("--dry-run", action="store_true", help="list what would change, and change nothing")
+    parser.add_argument("--yes", "-y", action="store_true", help="with --prefix, do not ask for confirmation")
+    add_ttl(parser, "give the restored version a new TTL, such as 1h; a version that has expired needs one")
+    add_output(parser, "table")
+    add_url(parser)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    to = to_text(arguments.revert_to)
+    key, prefix = chosen_key_or_prefix(arguments)
+    if key is None and prefix is None:
+        arguments.parser.error("specify a KEY or --prefix PREFIX")
+    if prefix is not None and arguments.ttl is not None:
+        arguments.parser.error("--ttl applies to one version of a single key, not to a prefix")
+    from kvgossip.cli.client.client import Client, raw
+    from kvgossip.cli.history.revert_report import print_report
+    from kvgossip.client.history import calls
+
+    client, kind, is_dry = Client(arguments.url), key_kind(arguments), arguments.dry_run
+    if key is not None:
+        result = client.call(calls.revert(kind, raw(key), to, arguments.ttl, dry_run=is_dry))
+    else:
+        assert prefix is not None
+        result = _confirm_and_revert(client, arguments, prefix, to)
+    print_report(result, arguments.output, is_dry=is_dry, is_single=key is not None)
+    if prefix is not None and not result.keys:
+        explain_pattern(prefix)
+    return ExitCode.OK if result.is_complete else ExitCode.FAILURE
+
+
+def _confirm_and_revert(
+    client: "Client", arguments: argparse.Namespace, prefix: str, to: "Moment"
+) -> "Reverted":
+    """After a question, the revert goes to the time of its preview, however long the answer took."""
+    from kvgossip.cli.history.policies import described_keys
+    from kvgossip.cli.history.revert_report import print_preview
+
+    kind = key_kind(arguments)
+    if sys.stdin.isatty() and not (arguments.yes or arguments.dry_run):
+        preview = _revert_prefix(client, kind, prefix, to, is_dry=True)
+        if not preview.written:
+            return preview
+        print_preview(preview)
+        if not confirm(f"revert {escape(described_keys(kind, prefix))}?"):
+            raise CommandError("nothing was reverted")
+        assert preview.to is not None
+        to = preview.to
+    return _revert_prefix(client, kind, prefix, to, is_dry=arguments.dry_run)
+
+
+def _revert_prefix(client: "Client", kind: str, prefix: str, to: "Moment", *, is_dry: bool) -> "Reverted":
+    from kvgossip.cli.client.client import raw
+    from kvgossip.cli.history.revert_report import exact_time
+    from kvgossip.client.history import calls
+
+    pages: list[Reverted] = []
+    try:
+        for call in calls.revert_pages(kind, raw(prefix), to, dry_run=is_dry):
+            pages.append(client.call(call))
+    except CommandError as error:
+        if is_dry or not pages:
+            raise
+        done = calls.join(pages)
+        raise CommandError(
+            f"{error}. Before that, this command had reverted {counted(len(done.written), 'key')}. To revert"
+            f" the rest, run it again with --to {exact_time(done)}",
+            error.code,
+        ) from None
+    return calls.join(pages)

@@ -1,0 +1,112 @@
+"""What ``kvgossip revert`` prints: the keys, a summary, and warnings about what the revert does not cover."""
+
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from shlex import quote
+
+from kvgossip.cli.history.times import shown_time
+from kvgossip.cli.terminal.output import escape, note, print_json, print_rows, table_lines
+from kvgossip.cli.terminal.plural import counted
+from kvgossip.client.history.results import Reverted, RevertedKey
+
+PREVIEW_KEYS_MAX = 20
+_HEADER = ("ACTION", "KEY", "")
+_REASONS = {
+    "expired": "its value of that time has expired since",
+    "not-reached": "its history does not reach that time",
+    "incremented": "it was incremented since, which is not recorded",
+    "purged": "its value of that time was purged",
+    "changed": "somebody wrote it during the revert",
+}
+
+
+def print_report(result: Reverted, output: str, *, is_dry: bool, is_single: bool) -> None:
+    """The table lists all keys of a dry run, and otherwise only those that were left alone."""
+    summary = _summary(result, is_dry=is_dry, is_single=is_single)
+    if output == "json":
+        print_json(_document(result, is_dry=is_dry))
+    elif output == "plain":
+        print_rows(output, (), [(one.action, one.key, ",".join(one.versions)) for one in result.keys])
+        sys.stdout.flush()
+        print(summary, file=sys.stderr)
+    else:
+        listed = [one for one in result.keys if one.action in _REASONS or (is_dry and not is_single)]
+        if listed:
+            print_rows(output, _HEADER, _rows(listed))
+        print(summary)
+    _warn(result)
+
+
+def print_preview(result: Reverted) -> None:
+    """Show what a revert would do before the question. It goes to stderr, so stdout has only the result."""
+    lines = table_lines(_HEADER, _rows(result.keys[:PREVIEW_KEYS_MAX]), None)
+    if len(result.keys) > PREVIEW_KEYS_MAX:
+        lines.append(f"and {len(result.keys) - PREVIEW_KEYS_MAX:,} more; --dry-run lists them all")
+    print(*lines, _summary(result, is_dry=True, is_single=False), sep="\n", file=sys.stderr)
+    _warn(result)
+
+
+def exact_time(result: Reverted) -> str | None:
+    """The time of the revert in RFC 3339, to the millisecond. None for a revert to a version."""
+    return None if result.to is None else result.to.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def _rows(keys: Sequence[RevertedKey]) -> list[tuple[str, str, str]]:
+    words = dict.fromkeys(_REASONS, "failed") | {"expired": "skipped"}
+    return [(words.get(one.action, one.action), one.key, _REASONS.get(one.action, "")) for one in keys]
+
+
+def _summary(result: Reverted, *, is_dry: bool, is_single: bool) -> str:
+    counts = Counter[str](one.action for one in result.keys)
+    verbs = (
+        {"restore": "restore", "delete": "delete"} if is_dry else {"restore": "restored", "delete": "deleted"}
+    )
+    if result.to is None:
+        target = f"version {result.keys[0].versions[0]}"
+    else:
+        target = f"the state of {shown_time(int(result.to.timestamp()) * 1_000)} UTC"
+    done = [
+        f"{verb} {escape(result.keys[0].key) if is_single else counted(counts[action], 'key')}"
+        for action, verb in verbs.items()
+        if counts[action]
+    ]
+    parts = [f"{'would ' * is_dry}{' and '.join(done)}"] if done else []
+    if counts["expired"]:
+        parts.append(f"{'would skip' if is_dry else 'skipped'} {counted(counts['expired'], 'expired key')}")
+    if result.failed:
+        parts.append(f"{'cannot' if is_dry else 'could not'} revert {counted(len(result.failed), 'key')}")
+    return f"revert to {target}: {'; '.join(parts) or 'nothing to change'}"
+
+
+def _warn(result: Reverted) -> None:
+    if result.unsynchronized:
+        names = ", ".join(result.unsynchronized)
+        note(f"could not synchronize with {names}; writes that exist only there are not reverted")
+    if result.not_covered:
+        names = ", ".join(f"{kind} {quote(name)}" for kind, name in result.not_covered)
+        note(f"sets and maps have no history, so these are not covered: {names}")
+    if result.is_beyond_retention:
+        note(
+            "that time is beyond what the history of some keys retains; keys whose versions have all expired"
+            " are neither listed nor restored"
+        )
+    unrecorded = sum(one.is_unrecorded for one in result.keys)
+    if unrecorded:
+        note(f"the node could not record the revert of {counted(unrecorded, 'key')} in the history")
+
+
+def _document(result: Reverted, *, is_dry: bool) -> dict[str, object]:
+    """The fields of the HTTP API, for all pages together."""
+    return {
+        "to": exact_time(result),
+        "dry_run": is_dry,
+        "keys": [
+            {"key": one.key, "action": one.action, "versions": one.versions}
+            | ({"unrecorded": True} if one.is_unrecorded else {})
+            for one in result.keys
+        ],
+        "unsynchronized": result.unsynchronized,
+        "not_covered": [{"kind": kind, "key": name} for kind, name in result.not_covered],
+        "is_beyond_retention": result.is_beyond_retention,
+    }

@@ -1,0 +1,43 @@
+"""Times as ``history`` prints them, which is in UTC and to the second, and as its flags read them back."""
+
+import re
+from time import gmtime, strftime
+
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.service.history.times import parse_time_ms
+
+_SHOWN = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(:\d\d)?(\.\d+)?(?: ?UTC)?", re.ASCII)
+_DATE = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
+_VERSION = re.compile(r"[0-9a-f]+(…|\.\.\.)?-[0-9]+")
+FORMS = "a duration ago such as 10m, an RFC 3339 time, or a time from the table, which is in UTC"
+
+
+def shown_time(time_ms: int) -> str:
+    return strftime("%Y-%m-%d %H:%M:%S", gmtime(time_ms // 1_000))
+
+
+def since_text(text: str) -> str:
+    """The argument of ``--since`` as a node reads it. Raises ``CommandError``."""
+    return _with_zone(text, ".000", "a time")
+
+
+def to_text(text: str) -> str:
+    """The argument of ``--to`` as a node reads it. Raises ``CommandError``.
+
+    A time from the table stands for the end of that second, so that it includes the version of its row.
+    """
+    return text if _VERSION.fullmatch(text) else _with_zone(text, ".999", "a version or a time")
+
+
+def _with_zone(text: str, fraction: str, expected: str) -> str:
+    if _DATE.fullmatch(text):
+        raise CommandError(f"add the time of day, in quotes, as in '{text} 10:04:11'", ExitCode.USAGE)
+    shown = _SHOWN.fullmatch(text.strip())
+    zoned = text
+    if shown is not None:
+        seconds = f"{shown[3]}{shown[4] or fraction}" if shown[3] else ":00"
+        zoned = f"{shown[1]}T{shown[2]}{seconds}Z"
+    if parse_time_ms(zoned, 0) is None:
+        examples = "10m for ten minutes ago, '2026-12-26 10:04:11' in UTC, or 2026-12-26T11:04:11+01:00"
+        raise CommandError(f"{text!r} is not {expected}; write {examples}", ExitCode.USAGE)
+    return zoned

@@ -1,0 +1,127 @@
+"""The listings of ``kvgossip history``: the versions of a key or a prefix, newest first.
+
+A node lists a prefix key by key, so all its versions are read before the first is printed. Only small values
+are part of that listing. The others are fetched one at a time, and only if the output shows them.
+"""
+
+from collections.abc import Sequence
+from shlex import quote
+from typing import NamedTuple
+
+from kvgossip.cli.client.client import Client, raw
+from kvgossip.cli.flags.prefixed import explain_pattern
+from kvgossip.cli.history.diffs import Differ
+from kvgossip.cli.history.policies import described_keys, how_to_switch_on
+from kvgossip.cli.history.table import ShortIds, heading, print_plain, print_table
+from kvgossip.cli.history.values import text_of, with_body
+from kvgossip.cli.terminal.output import escape, note, print_array, value_json
+from kvgossip.client.history import calls
+from kvgossip.client.history.results import Version
+
+PREVIEW_BYTES_MAX = 16 << 10
+"""The table describes a larger value by its type and size, and does not fetch it."""
+
+
+class Query(NamedTuple):
+    """``prefix`` applies if ``key`` is None."""
+
+    kind: str
+    key: str | None
+    prefix: str
+    since: str | None
+    only_conflicts: bool
+
+
+def show(client: Client, query: Query, output: str, *, with_diff: bool) -> None:
+    versions, is_on = _read(client, query)
+    differ = Differ(client, query.kind, versions) if with_diff else None
+    whole = (with_body(client, query.kind, version) for version in versions)
+    if output == "json":
+        print_array(_document(version, differ) for version in whole)
+    elif differ is not None:
+        for index, version in enumerate(whole):
+            print("\n" * bool(index) + heading(version, differ.short))
+            _print_lines(list(differ.lines(version)))
+    elif output == "plain":
+        for version in whole:
+            print_plain(version, has_keys=query.key is None)
+    elif versions:
+        _print_table(client, query, versions)
+    if not is_on or not versions:
+        _explain(client, query, is_on=is_on, is_empty=not versions)
+
+
+def _read(client: Client, query: Query) -> tuple[list[Version], bool]:
+    """The versions, and whether a policy covers the key or the whole prefix."""
+    kind, key, prefix, since, conflicts = query
+    if key is not None:
+        page = client.call(calls.versions(kind, raw(key), since, conflicts=conflicts))
+        return page.versions, page.policy is not None
+    pages = [client.call(call) for call in calls.version_pages(kind, raw(prefix), since, conflicts=conflicts)]
+    versions = [version for page in pages for version in page.versions]
+    versions.sort(key=lambda version: [*map(int, version.stamp.split("."))], reverse=True)
+    return versions, pages[0].policy is not None
+
+
+def _print_table(client: Client, query: Query, versions: Sequence[Version]) -> None:
+    """With ``--conflicts``, the text of a losing value that does not fit in its row follows the table."""
+    shown = [with_body(client, query.kind, one) if one.size <= PREVIEW_BYTES_MAX else one for one in versions]
+    shortened = {version.id for version in print_table(shown, has_keys=query.key is None)}
+    short = ShortIds(versions)
+    for version in shown if query.only_conflicts else ():
+        if version.id in shortened or calls.is_missing_body(version):
+            text = text_of(with_body(client, query.kind, version))
+            if text is not None:
+                print(f"\n{heading(version, short)}:")
+                _print_lines([f"    {line}" for line in text.removesuffix("\n").split("\n")])
+
+
+def _print_lines(lines: Sequence[str]) -> None:
+    for line in lines:
+        print("\t".join(map(escape, line.split("\t"))))
+
+
+def _document(version: Version, differ: Differ | None) -> dict[str, object]:
+    """A version with the fields of the HTTP API, and its value whatever the size."""
+    document: dict[str, object] = {
+        "key": version.key,
+        "version": version.id,
+        "time_ms": version.time_ms,
+        "stamp": version.stamp,
+        "state": version.state,
+        "source": version.source,
+        "node": version.node,
+        "account": version.account,
+        "parents": version.parents,
+        "deleted": version.is_deleted,
+    }
+    optional = {
+        "lost_to": version.lost_to,
+        "type": version.type,
+        "purged": version.is_purged,
+        "expires_ms": version.expires_ms,
+        "diff": differ and "".join(f"{line}\n" for line in differ.lines(version)),
+    }
+    document |= {name: value for name, value in optional.items() if value}
+    return (
+        document if version.body is None else {**document, "size": version.size, **value_json(version.body)}
+    )
+
+
+def _explain(client: Client, query: Query, *, is_on: bool, is_empty: bool) -> None:
+    """Say why a listing is empty, or that it will not grow because history is off."""
+    kind, key, prefix = query.kind, query.key, query.prefix
+    if key is None and is_empty and explain_pattern(prefix):
+        return
+    subject, name = (described_keys(kind, prefix), prefix) if key is None else (quote(key), key)
+    if not is_on:
+        policies = [one for one in client.call(calls.policies()) if one.kind == kind and one.keep_ms]
+        is_on = key is None and any(policy.prefix.startswith(prefix) for policy in policies)
+    if not is_on:
+        note(f"history is off for {subject}; {how_to_switch_on(kind, name)}")
+    elif is_empty and key is not None and key.endswith("/"):
+        note(f"there are no versions of the key {subject}; for the keys under it, use --prefix")
+    elif is_empty:
+        subject = subject.replace("all ", "any ", 1) if key is None and not prefix else subject
+        found = "lost writes" if query.only_conflicts else "versions"
+        note(f"there are no {found} of {subject}{' in that period' if query.since else ''}")

@@ -1,0 +1,195 @@
+"""``kvgossip history``: its table, diffs, policies and purges."""
+
+import json
+import re
+from base64 import b64decode
+
+import pytest
+
+from kvgossip import Client, Version
+from kvgossip.cli.history import table
+from kvgossip.cli.history.table import ShortIds, print_table
+from kvgossip.cli.history.times import since_text, to_text
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.errors import EncodingError
+from kvgossip.node.history.recorder import Recorder
+from tests.cli.history.conftest import Run
+from tests.client.moments import moment
+
+
+def cells(text: str) -> list[list[str]]:
+    return [re.split(r" {2,}", line) for line in text.splitlines()]
+
+
+def test_a_prefix_is_listed_newest_first_with_values_that_cannot_steer_a_terminal(
+    kv: Client, run: Run
+) -> None:
+    values = [b"\xff\x00", "\x1b[2J\nx", "y" * 5_000, "z" * 20_000, "(deleted)"]
+    for index, value in enumerate(values):
+        kv.set(f"c/{index % 2}", value)
+    kv.delete("c/1")
+    code, out, err = run("history", "--prefix", "c/")
+    header, *rows = cells(out)
+    assert (code, err, header) == (0, "", ["TIME (UTC)", "ACCOUNT", "NODE", "KEY", "CHANGE", "VERSION"])
+    assert [[*row[3:5], *row[6:]] for row in rows] == [
+        ["c/1", "(deleted)", "current"],
+        ["c/0", '"(deleted)"', "current"],
+        ["c/1", "(text/plain, 20,000 bytes)"],
+        ["c/0", "y" * 59 + "…"],
+        ["c/1", r"\x1b[2J\nx"],
+        ["c/0", "(binary, 2 bytes)"],
+    ]
+    assert all(row[1:3] == ["anonymous", "n1"] and re.fullmatch(r"\w{4}…-\d+", row[5]) for row in rows)
+    listed = json.loads(run("history", "--prefix", "c/", "-o", "json")[1])
+    assert [one["value"] for one in listed[1:5]] == values[:0:-1]
+    assert b64decode(listed[5]["value_base64"]) == values[0]
+    assert run("history", "c/1", "-o", "plain")[1].splitlines()[1].split("\t")[3] == values[3]
+    assert rows[0][5] in run("history", "c/1", "--since", rows[0][0])[1]
+
+
+def test_versions_without_a_record_of_their_own_are_described(kv: Client, run: Run) -> None:
+    kv.set("late/n", 1)
+    kv.history.enable("late/", keep="1d")
+    kv.counter("late/n").add()
+    kv.set("late/n", 7)
+    _, _, snapshot, late = cells(run("history", "late/n")[1])
+    assert (snapshot[3], snapshot[5], late[1:4]) == (
+        "2",
+        "incremented or touched",
+        ["unknown", "unknown", "1"],
+    )
+    assert "-2\n+7\n" in run("history", "late/n", "--diff")[1]
+
+
+def test_writers_that_begin_alike_get_longer_versions(capfd: pytest.CaptureFixture[str]) -> None:
+    def version(dot: str) -> Version:
+        return Version("k", dot, "0.0", "unknown", "write", "n1", "ada", (), body=b"")
+
+    one, other = version("31c9f0a2b7d84e15-88"), version("31c9f1a2b7d84e15-88")
+    assert ShortIds([one])(one.id) == "31c9…-88"
+    print_table([one, other], has_keys=False)
+    assert cells(capfd.readouterr().out)[2] == [
+        *("1970-01-01 00:00:00", "ada", "n1", '""', "31c9f1…-88", "unknown if replaced or lost")
+    ]
+
+
+@pytest.mark.parametrize("width", [60, 200])
+def test_a_version_has_one_line_also_on_a_narrow_terminal(
+    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch, width: int
+) -> None:
+    monkeypatch.setattr(table, "terminal_width", lambda: width)
+    kv.set("c/a", "x" * 100)
+    _, row = cells(run("history", "c/a")[1])
+    assert len(row[3]) == (table.CHANGE_CHARS_MIN if width == 60 else table.CHANGE_CHARS_MAX)
+
+
+def test_a_diff_is_against_the_parent_even_if_that_is_filtered_out(kv: Client, run: Run) -> None:
+    shared = "line\n" * 1_000
+    kv.set("c/a", f"{shared}old\n")
+    since = moment().isoformat()
+    kv.set("c/a", f"{shared}\x1bnew", type="text/html")
+    kv.set("c/b", b"\xff")
+    kv.delete("c/b")
+    deleted, created, changed = run("history", "--prefix", "c/", "--since", since, "--diff")[1].split("\n\n")
+    assert deleted.splitlines()[2:] == ["+++ /dev/null", "-(binary, 1 byte)"]
+    assert created.splitlines()[1] == "--- /dev/null"
+    lines = changed.splitlines()
+    assert lines[1] == "content type: text/plain -> text/html"
+    assert lines[4:] == [
+        "@@ -998,4 +998,4 @@",
+        *[" line"] * 3,
+        "-old",
+        r"+\x1bnew",
+        r"\ No newline at end of value",
+    ]
+
+
+def test_policies_are_set_and_listed(kv: Client, run: Run) -> None:
+    assert (
+        "kept for 90m, at most 5 per key"
+        in run("history", "--keep=1h30m", "--versions=5", "--prefix=", "--mv")[1]
+    )
+    assert "kept for 30d, at most 7 per key" in run("history", "--versions", "7", "--prefix", "c/")[1]
+    assert "expire as scheduled" in run("history", "--keep", "off", "--prefix", "c/x/")[1]
+    assert "nothing was changed" in run("history", "--keep", "off", "--prefix", "d/")[1]
+    assert [row[:4] for row in cells(run("history")[1])[1:]] == [
+        ["c/", "kv", "30d", "7"],
+        ["c/x/", "kv", "off", "-"],
+        ["(all keys)", "mv", "90m", "5"],
+    ]
+    assert [one["keep_ms"] for one in json.loads(run("history", "--mv", "-o", "json")[1])] == [5_400_000]
+
+
+@pytest.mark.parametrize(
+    ("argv", "reason"),
+    [
+        (
+            ["other"],
+            "history is off for other; to switch it on, run `kvgossip history --keep 30d --prefix other`",
+        ),
+        (["--mv", "--prefix", "c/"], "history is off for the multi-value keys under c/"),
+        (["--prefix", "c"], "there are no versions of the keys under c"),
+        (["c/"], "use --prefix"),
+        (["--conflicts"], "there are no lost writes of any keys"),
+    ],
+)
+def test_an_empty_listing_says_why(kv: Client, run: Run, argv: list[str], reason: str) -> None:
+    code, out, err = run("history", *argv)
+    assert (code, out) == (ExitCode.OK, "")
+    assert reason in err
+
+
+def test_a_purge_says_what_it_leaves(kv: Client, run: Run) -> None:
+    kv.set("c/password", "hunter2")
+    kv.set("c/password", "changed")
+    _, _, err = run("history", "--purge", "c/password")
+    assert "current value is unchanged" in err
+    assert "backups keep the bytes" in err
+    assert "no versions" not in err
+    assert [row[3] for row in cells(run("history", "c/password")[1])[1:]] == ["(purged)"] * 2
+    assert "hunter2" not in run("history", "c/password", "--diff")[1]
+    assert "no versions of c/pasword" in run("history", "--purge", "c/pasword")[2]
+
+
+def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise EncodingError("a damaged record")
+
+    for name in "abcd":
+        kv.set(f"c/{name}", 1)
+    assert run("delete", "c/a") == (ExitCode.OK, "", "")
+    monkeypatch.setattr(Recorder, "_record", fail)
+    assert "could not record the delete of c/b" in run("delete", "c/b")[2]
+    assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/")[2]
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("history a --prefix b", "no KEY"),
+        ("history --keep 30d", "--keep requires --prefix"),
+        ("history a --versions 3", "--versions requires --prefix"),
+        ("history --keep soon --prefix a", "not a duration"),
+        ("history --keep off --versions 3 --prefix a", "cannot be combined"),
+        ("history --keep 1d --prefix a --diff", "--keep cannot be combined with --diff"),
+        ("history --purge a --keep 1d", "--purge cannot be combined with --keep"),
+        ("history --purge --prefix a", "one KEY"),
+        ("history a --mv --conflicts", "siblings"),
+        ("history a --since yesterday", "is not a time"),
+        ("revert a", "--to"),
+        ("revert a --to yesterday", "is not a version or a time"),
+        ("revert --to 10m", "specify a KEY"),
+        ("revert --prefix a --to 10m --ttl 1h", "single key"),
+        ("revert --prefix a --to 2026-12-26 10:04:11", "in quotes"),
+    ],
+)
+def test_contradictory_flags_are_a_usage_error(kv: Client, run: Run, words: str, message: str) -> None:
+    code, _, err = run(*words.split())
+    assert (code, message in err.splitlines()[-1]) == (ExitCode.USAGE, True)
+
+
+def test_a_time_from_the_table_is_in_utc_and_covers_its_whole_second() -> None:
+    assert since_text("2026-12-26 10:04:11") == "2026-12-26T10:04:11.000Z"
+    assert to_text("2026-12-26 10:04:11 UTC") == "2026-12-26T10:04:11.999Z"
+    assert to_text("2026-12-26 10:04") == "2026-12-26T10:04:00Z"
+    assert all(to_text(text) == text for text in ("10m", "31c9…-88", "2026-12-26T10:04:11+01:00"))

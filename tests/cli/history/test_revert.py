@@ -1,0 +1,111 @@
+"""``kvgossip revert``: its reports, exit codes and confirmation."""
+
+import json
+import sys
+
+import pytest
+
+from kvgossip import Client
+from kvgossip.cli.history import revert as command
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.history import revert
+from tests.cli.history.conftest import Run
+from tests.cli.history.test_history import cells
+from tests.cli.terminal import on_terminal
+from tests.client.moments import moment
+
+
+@pytest.mark.parametrize("ellipsis", ["…", "...", ""])
+def test_a_version_from_the_table_is_restored(kv: Client, run: Run, ellipsis: str) -> None:
+    kv.set("c/a", "old")
+    kv.set("c/a", "new")
+    version = cells(run("history", "c/a")[1])[2][4].replace("…", ellipsis)
+    assert run("revert", "c/a", "--to", version, "--dry-run")[1].endswith(": would restore c/a\n")
+    assert kv.get("c/a") == "new"
+    assert run("revert", "c/a", "--to", version, "--ttl", "1h")[1].endswith(": restored c/a\n")
+    entry = kv.get_entry("c/a")
+    assert entry is not None
+    assert (entry.value, bool(entry.expires_ms)) == ("old", True)
+
+
+def test_the_time_of_a_row_includes_its_version(kv: Client, run: Run) -> None:
+    kv.set("c/a", "first")
+    code, out, _ = run("revert", "c/a", "--to", cells(run("history", "c/a")[1])[1][0])
+    assert (code, out.endswith("UTC: nothing to change\n"), kv.get("c/a")) == (ExitCode.OK, True, "first")
+
+
+def test_keys_that_are_left_alone_are_listed(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def synchronize(_: object) -> list[str]:
+        return ["n2", "n3"]
+
+    kv.batch().set("c/counter", 1).set("c/deleted", 1).set("c/expired", 1, ttl=3_600).run()
+    kv.sets["c/set"].add("x")
+    to = moment().isoformat()
+    kv.batch().delete("c/deleted").delete("c/expired").set("c/new", 1).run()
+    kv.counter("c/counter").add()
+    monkeypatch.setattr(revert, "synchronize", synchronize)
+    monkeypatch.setattr(Caller, "wall_ms", lambda _: int(moment().timestamp() * 1_000) + 7_200_000)
+    code, out, _ = run("revert", "--prefix", "c/", "--to", to, "--dry-run", "-o", "json")
+    actions = [one["action"] for one in json.loads(out)["keys"]]
+    assert actions == ["incremented", "restore", "expired", "delete"]
+    assert (code, kv.get("c/new")) == (ExitCode.FAILURE, 1)
+    code, out, err = run("revert", "--prefix", "c/", "--to", to)
+    assert code == ExitCode.FAILURE
+    assert [row[:2] for row in cells(out)[1:-1]] == [["failed", "c/counter"], ["skipped", "c/expired"]]
+    assert out.endswith("restored 1 key and deleted 1 key; skipped 1 expired key; could not revert 1 key\n")
+    assert "could not synchronize with n2, n3" in err
+    assert "not covered: set c/set" in err
+    assert run("revert", "--prefix", "c/e", "--to", to)[0] == ExitCode.OK, "a skipped key is no failure"
+
+
+def test_a_time_beyond_the_retention_period_fails(
+    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    to = moment()
+    monkeypatch.setattr(Caller, "wall_ms", lambda _: int(to.timestamp() * 1_000) + 31 * 86_400_000)
+    code, _, err = run("revert", "--prefix", "c/", "--to", to.isoformat())
+    assert (code, "is beyond" in err) == (ExitCode.FAILURE, True)
+
+
+def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
+    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """While the question is open, the node's clock advances, so that ``1h`` would name another time."""
+    kv.set("c/a", "old")
+    clock_ms = [int(moment().timestamp() * 1_000) + 3_600_000]
+    kv.set("c/a", "new")
+
+    def confirm(_: str) -> bool:
+        clock_ms[0] += 3_600_000
+        return True
+
+    monkeypatch.setattr(Caller, "wall_ms", lambda _: clock_ms[0])
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    monkeypatch.setattr(command, "confirm", confirm)
+    code, _, err = run("revert", "--prefix", "c/", "--to", "1h")
+    assert (code, "would restore 1 key" in err, kv.get("c/a")) == (ExitCode.OK, True, "old")
+
+
+def test_a_terminal_is_asked_first(kv: Client) -> None:
+    to = moment().isoformat()
+    kv.set("c/a", 1)
+    code, shown = on_terminal("revert", "--prefix", "c/", "--to", to, typed="n\n")
+    assert (code, kv.get("c/a")) == (ExitCode.FAILURE, 1)
+    assert b"revert the keys under c/? [y/N]" in shown
+
+
+def test_an_interrupted_revert_says_how_to_continue(
+    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(*_: object) -> None:
+        raise OperationError(Reason.NOT_READY, "the node is stopping")
+
+    to = moment().isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    kv.set("c/a", 1)
+    monkeypatch.setattr(revert, "PAGE_S", 0)
+    monkeypatch.setattr(revert, "_find_unrecorded", fail)
+    code, _, err = run("revert", "--prefix", "c/", "--to", to)
+    assert code == ExitCode.UNHEALTHY
+    assert err.endswith(f"had reverted 1 key. To revert the rest, run it again with --to {to}\n")

@@ -1,0 +1,107 @@
+"""A prefix delete and a partition are undone on three node processes with disks."""
+
+import json
+from collections.abc import Iterator
+from random import Random
+from time import monotonic
+
+import pytest
+
+from kvgossip import Client
+from kvgossip.cli.client.client import Client as CommandClient
+from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.client import listings
+from kvgossip.client.asking.targets import FLAG
+from tests.cli.history.conftest import Run
+from tests.cli.history.test_history import cells
+from tests.client.moments import moment
+
+KEY_COUNT = 10_000
+TYPES = (
+    "text/plain",
+    "application/json",
+    "application/octet-stream",
+    "image/png",
+    "text/html; charset=latin-1",
+)
+
+
+@pytest.fixture
+def urls() -> Iterator[list[str]]:
+    with LocalCluster(3, flags=["--allow-faults"]) as cluster:
+        cluster.start()
+        cluster.wait_ready(60)
+        yield [node.url for node in cluster.nodes]
+
+
+def fill(url: str) -> None:
+    random = Random(0)
+    with Client(url, timeout=60) as kv:
+        for start in range(0, KEY_COUNT, 1_000):
+            batch = kv.batch()
+            for index in range(start, start + 1_000):
+                size = 20_000 if index % 500 == 0 else random.randrange(200)
+                value = random.randbytes(size) if index % 3 else "ü\n" * (size // 3)
+                ttl = random.choice([None, random.uniform(3_600, 86_400)])
+                batch.set(f"config/{index}", value, type=random.choice(TYPES), ttl=ttl)
+            batch.run()
+
+
+def contents(url: str) -> dict[str, list[object]]:
+    """The bytes, content type and expiry time of every key."""
+    client = CommandClient(url)
+    items = list(client.iterate(listings.items("kv", "config/", values=FLAG)))
+    client.close()
+    return {item["key"]: [*map(item.get, ("value", "value_base64", "type", "expires_ms"))] for item in items}
+
+
+def isolate(url: str, names: list[str]) -> None:
+    client = CommandClient(url)
+    body = json.dumps({"drop_to": names, "drop_from": names}).encode()
+    client.request("POST", "/v1/faults", body=body).check(200)
+    client.close()
+
+
+@pytest.mark.long
+def test_a_prefix_delete_and_a_lost_write_are_undone(urls: list[str], run: Run) -> None:
+    def succeed(node: int, *argv: str) -> str:
+        code, out, err = run(*argv, "--url", urls[node])
+        assert code == ExitCode.OK, (argv, out, err)
+        return out
+
+    def converge() -> None:
+        succeed(0, "check", "--members", "3", "--wait", "2m")
+
+    converge()
+    fill(urls[0])
+    before = contents(urls[0])
+    assert len(before) == KEY_COUNT
+    succeed(0, "history", "--keep", "30d", "--prefix", "config/")
+    converge()
+    to = moment().isoformat()
+    assert succeed(1, "delete", "--prefix", "config/", "--yes") == "deleted 10,000 keys\n"
+    began_s = monotonic()
+    report = succeed(2, "revert", "--prefix", "config/", "--to", to, "--yes")
+    revert_s = monotonic() - began_s
+    assert report.endswith(": restored 10,000 keys\n")
+    converge()
+    assert all(contents(url) == before for url in urls)
+
+    isolate(urls[2], ["n1", "n2"])
+    lost = "db3.internal\n" + "port = 5432\n" * 10
+    succeed(2, "set", "config/1", lost)
+    moment()
+    succeed(0, "set", "config/1", "db2.internal")
+    assert succeed(2, "get", "config/1") == lost, "the partition has an effect"
+    isolate(urls[2], [])
+    converge()
+    assert succeed(2, "get", "config/1") == "db2.internal"
+    table, _, value = succeed(1, "history", "--prefix", "config/", "--conflicts").partition("\n\n")
+    ((_, _, node, key, _, version, state),) = cells(table)[1:]
+    assert (node, key, state) == ("n3", "config/1", "lost to a concurrent write")
+    assert [line.strip() for line in value.splitlines()[1:]] == lost.splitlines()
+    succeed(1, "revert", key, "--to", version)
+    converge()
+    assert all(succeed(node, "get", key) == lost for node in range(3))
+    print(f"reverting {KEY_COUNT:,} keys took {revert_s:.1f} s")
