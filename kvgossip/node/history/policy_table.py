@@ -89,7 +89,7 @@ class PolicyTable:
         policies = [one for prefix, one in self.policies.by_prefix.items() if policy_key(prefix) not in rows]
         for key, entry in rows.items():
             try:
-                policies += filter(None, [entry and decode_policy(key, as_register(entry))])
+                policies += filter(None, [] if entry is None else [decode_policy(key, as_register(entry))])
             except EncodingError as error:
                 self._journal.log_corrupt_row(CorruptRowError(str(error)))
         self.policies = Policies(policies)
