@@ -29,6 +29,7 @@ KEYS_PER_S_MIN = 1_000
 
 _EXAMPLES = """examples:
   kvgossip bench partition
+  kvgossip bench partition --conflicts
   kvgossip bench partition --rtt 150ms --bandwidth 10Mbit --plot heal.png
   kvgossip bench partition --url n1:7700,n2:7700,n3:7700 --runs 5 -o json"""
 
@@ -50,6 +51,13 @@ def add_command(commands: Commands) -> None:
         epilog=_EXAMPLES,
     )
     _add_size(parser)
+    parser.add_argument(
+        "--conflicts",
+        dest="reports_conflicts",
+        action="store_true",
+        help="switch history on for the benchmark's keys, and report which writes lost to a concurrent one."
+        " The times then include the history records",
+    )
     add_output(parser, "table")
     parser.add_argument(
         "--plot",
@@ -92,7 +100,13 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     shape = LinkShape((arguments.rtt_ms or 0) / 1_000, arguments.link_bytes_per_s) if has_link else None
     return run_partition(
         arguments.explicit_url or Local(arguments.node_count or NODES, shape, arguments.timeout),
-        Plan(arguments.key_count, difference_count, arguments.partition_s, patience_s),
+        Plan(
+            arguments.key_count,
+            difference_count,
+            arguments.partition_s,
+            patience_s,
+            reports_conflicts=arguments.reports_conflicts,
+        ),
         run_count=arguments.run_count,
         output=arguments.output,
         plot=arguments.plot_file,

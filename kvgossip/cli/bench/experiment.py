@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import NamedTuple, Protocol
 
+from kvgossip.cli.bench.conflicts import Conflicts, read_conflicts
+from kvgossip.cli.bench.history_policy import HistoryPolicy
 from kvgossip.cli.bench.link import EmulatedLink
 from kvgossip.cli.bench.load import Requests
 from kvgossip.cli.bench.node_client import NodeClient, Status
@@ -28,6 +30,8 @@ WRITES_HZ_MAX = 1_000.0
 POLL_S = 0.05
 SAMPLE_S = 0.04
 TRAFFIC_S = 0.5
+RECORDED_KEYS_PER_S_MIN = 100
+"""A low estimate of how fast keys are changed and their history is read, for the retention period."""
 
 
 class Partition(Protocol):
@@ -52,6 +56,8 @@ class Cluster:
     partition: Partition
     prefix: str
     link: EmulatedLink | None = None
+    history: HistoryPolicy | None = None
+    """Needed for ``Plan.reports_conflicts``. The run switches it on, and whoever made it switches it off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +73,13 @@ class Plan:
     make_value: Callable[[Random], bytes] = json_record
     samples_keys: bool = True
     """Whether to estimate ``Outcome.missing``, which adds some reads during the heal."""
+    reports_conflicts: bool = False
+    """Whether to switch history on after the load, and read from it which writes lost."""
+
+    @property
+    def history_keep_s(self) -> int:
+        """A retention period that outlasts the partition, the heal and the reading of the conflicts."""
+        return round(self.partition_s + self.patience_s + self.difference_count / RECORDED_KEYS_PER_S_MIN)
 
 
 class TrafficSample(NamedTuple):
@@ -100,6 +113,11 @@ class Outcome:
     reads: Requests = field(default_factory=Requests)
     writes: Requests = field(default_factory=Requests)
     verification: Verification = field(default_factory=Verification)
+    conflicts: Conflicts | None = None
+
+    @property
+    def is_correct(self) -> bool:
+        return not (self.verification.wrong_count or (self.conflicts and self.conflicts.wrong_count))
 
     @property
     def message_bytes(self) -> int:
@@ -137,11 +155,21 @@ class _Experiment:
         self._sides = [[cluster.nodes[index] for index in side] for side in self._outcome.sides]
         self._replicas: set[str] = set()
         self._is_measuring = True
+        self._history = cluster.history if plan.reports_conflicts else None
+        assert self._history or not plan.reports_conflicts
 
     async def run(self) -> Outcome:
         plan, partition, outcome = self._plan, self._cluster.partition, self._outcome
+        if self._history is not None:
+            await self._history.check_possible(plan.history_keep_s)
         await self._fill()
-        operations = self._workload.draw_operations(plan.difference_count)
+        if self._history is not None:
+            self._progress.begin("Switching history on; the times will include its records")
+            await finish(self._history.switch_on(plan.history_keep_s))
+            await self._wait_for_agreement(self._nodes, "the history policy did not reach every node")
+        operations = self._workload.draw_operations(
+            plan.difference_count, must_conflict=plan.reports_conflicts
+        )
         if self._cluster.link is not None:
             self._cluster.link.limit_bandwidth()
         async with task_group() as group:
@@ -156,6 +184,9 @@ class _Experiment:
             holding.cancel()
             await asyncio.sleep(plan.margin_s)
             self._is_measuring = False
+        if self._history is not None:
+            self._progress.begin(f"Reading the conflicts from the history of all {len(self._nodes)} nodes")
+            outcome.conflicts = await read_conflicts(self._nodes, self._cluster.prefix, self._workload)
         self._progress.begin(f"Verifying every key on all {len(self._nodes)} nodes")
         outcome.verification = await verify(
             self._nodes, self._workload, lambda count: self._progress.advance(count / plan.key_count)

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from statistics import median
 
 import kvgossip
+from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS
 from kvgossip.cli.bench.experiment import Outcome, Plan
 from kvgossip.cli.bench.link import NOT_MODELED, LinkShape
 from kvgossip.cli.bench.load import percentile
@@ -47,6 +48,7 @@ class Result:
             "bytes_per_s": shape.bytes_per_s,
             "not_modeled": NOT_MODELED,
         }
+        history = {"conflicts": True, "note": INCLUDES_RECORDS} if self.plan.reports_conflicts else {}
         return {
             "benchmark": "partition",
             "environment": {
@@ -62,18 +64,26 @@ class Result:
                 "keys": self.plan.key_count,
                 "differences": self.plan.difference_count,
                 "link": link,
+                **history,
             },
-            "is_correct": not any(self.values("wrong_keys")),
+            "is_correct": all(outcome.is_correct for outcome in self.outcomes),
             "median": self.medians(),
             "runs": [
                 {
                     **figures,
                     "errors": dict(outcome.errors),
                     "missing": [[round(at_s, 3), round(share, 4)] for at_s, share in outcome.missing],
+                    **_examples_of(outcome),
                 }
                 for figures, outcome in zip(self.runs, self.outcomes, strict=True)
             ],
         }
+
+
+def _examples_of(outcome: Outcome) -> dict[str, object]:
+    if outcome.conflicts is None:
+        return {}
+    return {"lost_examples": [{"lost": lost, "winner": won} for lost, won in outcome.conflicts.examples]}
 
 
 def figures_of(outcome: Outcome) -> Figures:
@@ -103,4 +113,10 @@ def figures_of(outcome: Outcome) -> Figures:
         "verified_keys": outcome.verification.key_count,
         "wrong_keys": outcome.verification.wrong_count,
     }
+    if outcome.conflicts is not None:
+        figures |= {
+            "lost_writes": outcome.conflicts.lost_count,
+            "lost_deletes": outcome.conflicts.lost_delete_count,
+            "wrong_histories": outcome.conflicts.wrong_count,
+        }
     return {name: round(value, 4) for name, value in figures.items()}

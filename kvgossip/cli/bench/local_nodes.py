@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from kvgossip.cli.bench.experiment import Cluster
 from kvgossip.cli.bench.faults import InjectedPartition
+from kvgossip.cli.bench.history_policy import HistoryPolicy
 from kvgossip.cli.bench.link import EmulatedLink, LinkShape, owner_of_port
 from kvgossip.cli.bench.node_client import clients_of, close_all
 from kvgossip.cli.bench.progress import Progress
@@ -13,6 +14,7 @@ from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
 
+PREFIX = "bench/"
 READY_TIMEOUT_S = 120.0
 ZONES = ("left", "right")
 
@@ -34,7 +36,9 @@ async def local_nodes(
             nodes = clients_of(Nodes(",".join(node.url for node in processes.nodes), timeout_s))
             cleanup.callback(close_all, nodes)
             try:
-                yield Cluster(nodes, side, InjectedPartition(nodes), "bench/", link)
+                yield Cluster(
+                    nodes, side, InjectedPartition(nodes), PREFIX, link, HistoryPolicy(nodes, PREFIX)
+                )
             except CommandError:
                 processes.check_alive()  # the log of a dead node explains more than a failed request
                 raise

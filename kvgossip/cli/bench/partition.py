@@ -47,13 +47,14 @@ def run_partition(
     if plot is not None:
         save_plot(result, plot)
         note(f"saved the plot as {plot}")
-    for example in outcomes[-1].verification.examples:
+    last = outcomes[-1]
+    for example in (*last.verification.examples, *(last.conflicts.problems if last.conflicts else ())):
         note(example)
-    return ExitCode.FAILURE if outcomes[-1].verification.wrong_count else ExitCode.OK
+    return ExitCode.OK if last.is_correct else ExitCode.FAILURE
 
 
 async def _measure(target: Local | Nodes, plan: Plan, run_count: int, progress: Progress) -> list[Outcome]:
-    """Each run gets new local nodes or a new prefix. A run that finds a wrong key is the last."""
+    """Each run gets new local nodes or a new prefix. A run that fails its verification is the last."""
     nodes = [] if isinstance(target, Local) else clients_of(target)
     outcomes = []
     try:
@@ -61,7 +62,7 @@ async def _measure(target: Local | Nodes, plan: Plan, run_count: int, progress: 
             progress.label = f"Run {number}/{run_count}: " if run_count > 1 else ""
             async with await _prepare(target, nodes, progress) as cluster:
                 outcomes.append(await run_experiment(cluster, plan, Random(number), progress))
-            if outcomes[-1].verification.wrong_count:
+            if not outcomes[-1].is_correct:
                 break
     finally:
         close_all(nodes)

@@ -6,6 +6,7 @@ from statistics import median
 from textwrap import wrap
 
 from kvgossip.cli.bench.chart import chart_lines
+from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS, Conflicts, Version
 from kvgossip.cli.bench.figures import Result
 from kvgossip.cli.bench.link import NOT_MODELED, LinkShape
 from kvgossip.cli.terminal.output import escape, table_lines
@@ -26,6 +27,8 @@ def report_lines(result: Result, width: int | None, *, is_ascii: bool) -> Iterat
     which = " (median run)" if len(result.runs) > 1 else ""
     yield from wrap(f"Differences still missing after the heal{which}", text_width)
     yield from chart_lines(result.typical.missing, text_width, is_ascii=is_ascii)
+    if result.typical.conflicts is not None:
+        yield from _example_lines(result.typical.conflicts, which, text_width)
     for paragraph in (*_notes(result), _verdict(result)):
         yield ""
         yield from wrap(escape(paragraph), text_width, break_long_words=False, break_on_hyphens=False)
@@ -68,6 +71,8 @@ def _rows(result: Result) -> Iterator[tuple[str, ...]]:
         ("Write latency, p50", "write_p50_ms", _milliseconds),
         ("Write latency, p99", "write_p99_ms", _milliseconds),
         ("Client errors", "client_errors", "{:,.0f}".format),
+        ("Writes lost to a concurrent write", "lost_writes", "{:,.0f}".format),
+        ("  of which deletes", "lost_deletes", "{:,.0f}".format),
     )
     for label, name, show in rows:
         if values := result.values(name):
@@ -75,7 +80,27 @@ def _rows(result: Result) -> Iterator[tuple[str, ...]]:
             yield label, *map(show, shown)
 
 
+def _example_lines(conflicts: Conflicts, which: str, width: int) -> Iterator[str]:
+    if conflicts.examples:
+        yield ""
+        shown = f"{len(conflicts.examples)} of {conflicts.lost_count:,}"
+        yield from wrap(f"Lost writes according to the history, {shown}{which}", width)
+    for lost, winner in conflicts.examples:
+        yield f"  {escape(lost['key'])}"
+        yield _version_line("lost", lost, width)
+        if winner is not None:
+            yield _version_line("won ", winner, width)
+
+
+def _version_line(fate: str, version: Version, width: int) -> str:
+    value = "(deleted)" if version["deleted"] else version.get("value", "(not shown)")
+    line = escape(f"    {fate}  {version['node']}  {value}")
+    return line if len(line) <= width else f"{line[: width - 3]}..."
+
+
 def _notes(result: Result) -> Iterator[str]:
+    if result.plan.reports_conflicts:
+        yield INCLUDES_RECORDS
     if result.shape is not None:
         yield f"The emulated link does not model {NOT_MODELED}, so expect a real link to be slower."
     if not result.is_local:
@@ -88,12 +113,17 @@ def _notes(result: Result) -> Iterator[str]:
 def _verdict(result: Result) -> str:
     if wrong := int(sum(result.values("wrong_keys"))):
         return f"FAILED: {counted(wrong, 'key is', 'keys are')} wrong on at least one node."
+    if wrong := int(sum(result.values("wrong_histories"))):
+        return f"FAILED: for {counted(wrong, 'key')}, the history contradicts the acknowledged writes."
     requests = int(sum(result.values("reads") + result.values("writes")))
     failed = int(sum(result.values("client_errors")))
     served = (
         f"{failed:,} of {requests:,} requests failed" if failed else f"all {requests:,} requests succeeded"
     )
-    return f"OK: every key is correct on all {result.node_count} nodes, and {served}."
+    history = (
+        " Every node's history lists exactly the writes that lost." if result.plan.reports_conflicts else ""
+    )
+    return f"OK: every key is correct on all {result.node_count} nodes, and {served}.{history}"
 
 
 def _seconds(seconds: float) -> str:

@@ -1,7 +1,8 @@
 """A cluster that belongs to the user, borrowed for one run of a benchmark.
 
 Requests, and therefore credentials, go only to the URLs that the user gave. The run writes under a random
-prefix of its own. However it ends, the partition is healed first, and then that prefix is deleted.
+prefix of its own. However it ends, the partition is healed first, then the history that the run has
+switched on is switched off, and then that prefix is deleted.
 """
 
 import asyncio
@@ -12,6 +13,7 @@ from shlex import quote
 
 from kvgossip.cli.bench.experiment import POLL_S, Cluster
 from kvgossip.cli.bench.faults import LEASE_S, InjectedPartition
+from kvgossip.cli.bench.history_policy import HistoryPolicy
 from kvgossip.cli.bench.node_client import NodeClient
 from kvgossip.cli.bench.progress import Progress
 from kvgossip.cli.bench.tasks import finish, gather_all
@@ -68,11 +70,12 @@ async def running_nodes(
     progress.begin(f"Using {len(nodes)} nodes and the prefix {prefix}")
     names = [status.name for status in await gather_all(nodes[index].status() for index in side)]
     progress.begin(f"The partition will separate {', '.join(names)} from the rest")
+    history = HistoryPolicy(nodes, prefix)
     problems: list[str] = []
     try:
-        yield Cluster(nodes, side, partition, prefix)
+        yield Cluster(nodes, side, partition, prefix, history=history)
     finally:
-        await finish(_clean_up(nodes, partition, prefix, progress, problems))
+        await finish(_clean_up(nodes, partition, history, prefix, progress, problems))
     if problems:
         raise CommandError("the cleanup is incomplete")
 
@@ -80,6 +83,7 @@ async def running_nodes(
 async def _clean_up(
     nodes: Sequence[NodeClient],
     partition: InjectedPartition,
+    history: HistoryPolicy,
     prefix: str,
     progress: Progress,
     problems: list[str],
@@ -94,11 +98,17 @@ async def _clean_up(
         except CommandError as error:
             problems.append(f"{error}; {expiry}")
         try:
+            await history.switch_off()
+        except CommandError as error:
+            problems.append(f"{error}; {history.remedy}")
+        try:
             await _delete_everywhere(nodes, prefix)
         except CommandError as error:
             problems.append(f"{error}; {remedy}")
     except asyncio.CancelledError:
         problems.append(f"the cleanup was interrupted; {expiry}; {remedy}")
+        if history.may_be_on:
+            problems.append(history.remedy)
         raise
     finally:
         for problem in problems:

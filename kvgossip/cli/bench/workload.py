@@ -40,6 +40,14 @@ class Name(NamedTuple):
     key: str
 
 
+class Loss(NamedTuple):
+    """A write that lost to a concurrent one. Both are named as in the history."""
+
+    version: str
+    winner: str
+    digests: Digests
+
+
 @dataclass(frozen=True, slots=True)
 class Operation:
     """One write on side 0 or 1. ``body`` is None for a delete."""
@@ -92,14 +100,21 @@ class Workload:
             self._initial.append(xxh3_64_intdigest(body))
             yield self.name_at(index), body
 
-    def draw_operations(self, difference_count: int) -> list[Operation]:
-        """Writes that make this many keys differ between the sides, in the order in which to send them."""
+    def draw_operations(self, difference_count: int, *, must_conflict: bool = False) -> list[Operation]:
+        """Writes that make this many keys differ between the sides, in the order in which to send them.
+
+        With ``must_conflict``, at least one key is put on both sides, however few keys differ.
+        """
         changed = self._rng.sample(range(self._key_count), difference_count)
         operations = []
         start, summed = 0, 0.0
         for words, share in SHARES:
             summed += share
-            end = round(len(changed) * summed)
+            end = max(start, round(len(changed) * summed))
+            if must_conflict and " " not in words:
+                end = min(end, len(changed) - 1)
+            elif must_conflict and words == "put put":
+                end = max(end, start + 1)
             for at in range(start, end):
                 key = self.name_at(changed[at]).key
                 for side, word in enumerate(words.split(), start=at):
@@ -138,6 +153,17 @@ class Workload:
             len(make_key(name.kind, name.key.encode())) + len(encode_entry(entry))
             for name, entry in self.missing_on(side).items()
         )
+
+    def losses(self) -> dict[str, Loss]:
+        """The write that must have lost, for each ``kv`` key that both sides gave different values."""
+        losses = {}
+        for name, by_side in self._written.items():
+            writes = [entry for entry in by_side.values() if isinstance(entry, KvEntry)]
+            if len(writes) == 2 and writes[0].value != writes[1].value:
+                loser, winner = sorted(writes, key=lambda entry: (entry.stamp, entry.dot))
+                bodies = [] if loser.value is None else [loser.value.body]
+                losses[name.key] = Loss(str(loser.dot), str(winner.dot), digests_of(bodies))
+        return losses
 
     def all_names(self) -> Iterator[Name]:
         yield from map(self.name_at, range(self._key_count))

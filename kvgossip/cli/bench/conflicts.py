@@ -1,0 +1,86 @@
+"""The writes that a partition cost according to the history, checked against the acknowledged writes."""
+
+from base64 import b64decode
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from kvgossip.cli.bench.node_client import BATCH_LINES, NodeClient
+from kvgossip.cli.bench.tasks import gather_all
+from kvgossip.cli.bench.verification import EXAMPLES_MAX
+from kvgossip.cli.bench.workload import Loss, Name, Workload, digests_of
+from kvgossip.client.asking.targets import FLAG, query_of, target_of
+from kvgossip.model.ids import Kind
+
+SHOWN_MAX = 3
+INCLUDES_RECORDS = "History was on, so the times and the bytes sent include its records."
+
+Version = dict[str, Any]
+"""One version in a response of ``/v1/history``."""
+
+
+@dataclass(slots=True)
+class Conflicts:
+    """The counts and examples are the first node's. ``wrong_count`` counts a key once for all nodes."""
+
+    lost_count: int = 0
+    lost_delete_count: int = 0
+    examples: list[tuple[Version, Version | None]] = field(default_factory=list)
+    """A few pairs of the version that lost and the one that won, if its record is still there."""
+    wrong_count: int = 0
+    problems: list[str] = field(default_factory=list)
+
+
+async def read_conflicts(nodes: Sequence[NodeClient], prefix: str, workload: Workload) -> Conflicts:
+    """Ask every node which writes have lost. Keys with a failed write are counted, but not checked."""
+    result, expected, wrong = Conflicts(), workload.losses(), set[str]()
+
+    def complain(key: str, node: NodeClient, problem: str) -> None:
+        if key not in wrong and len(result.problems) < EXAMPLES_MAX:
+            result.problems.append(f"the history of {key} on {node.url} {problem}")
+        wrong.add(key)
+
+    async def check(node: NodeClient) -> None:
+        unreported = set(expected)
+        async for version in _lost_versions(node, prefix):
+            key = version["key"]
+            if node is nodes[0]:
+                await _count(result, node, version)
+            if Name(Kind.KV, key) in workload.uncertain:
+                continue
+            if key not in unreported or expected[key].version != version["version"]:
+                complain(key, node, f"says that {version['version']} lost, but it did not")
+            elif expected[key] != _loss_of(version):
+                complain(key, node, f"has the wrong value or winner for {version['version']}")
+            unreported.discard(key)
+        for key in sorted(unreported):
+            complain(key, node, f"does not say that {expected[key].version} lost")
+
+    await gather_all(map(check, nodes))
+    result.wrong_count = len(wrong)
+    return result
+
+
+async def _lost_versions(node: NodeClient, prefix: str) -> AsyncIterator[Version]:
+    query: dict[str, object] = {"prefix": prefix, "conflicts": FLAG, "limit": BATCH_LINES}
+    while True:
+        page = await node.json("GET", f"/v1/history/kv?{query_of(query)}")
+        for version in page["versions"]:
+            yield version
+        if page["cursor"] is None:
+            return
+        query["cursor"] = page["cursor"]
+
+
+async def _count(result: Conflicts, node: NodeClient, lost: Version) -> None:
+    result.lost_count += 1
+    result.lost_delete_count += lost["deleted"]
+    if len(result.examples) < SHOWN_MAX:
+        versions = (await node.json("GET", target_of("history/kv", lost["key"])))["versions"]
+        winner = next((one for one in versions if one["version"] == lost["lost_to"]), None)
+        result.examples.append((lost, winner))
+
+
+def _loss_of(version: Mapping[str, Any]) -> Loss:
+    body = version["value"].encode() if "value" in version else b64decode(version.get("value_base64", ""))
+    return Loss(version["version"], version["lost_to"], digests_of([] if version["deleted"] else [body]))
