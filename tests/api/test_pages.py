@@ -1,4 +1,4 @@
-"""The pages of a node as a browser gets them; ``tests/clients/test_pages.py`` looks at them in one."""
+"""The pages of a node as a browser gets them; ``tests/clients/pages`` looks at them in one."""
 
 import re
 from base64 import b64encode

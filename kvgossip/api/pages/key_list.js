@@ -15,12 +15,13 @@ const FILTERS = {
   conflicts: { label: "mv with siblings", query: "&conflicts", stores: [] },
   set: { label: "set", query: "&kind=set", stores: ["set"] },
   map: { label: "map", query: "&kind=map", stores: ["map"] },
+  deleted: { label: "deleted, with history", query: "", stores: [] },
 };
 
 const viewLink = ({ filter, prefix, search }) => `#/keys/${filter}/${encodeURIComponent(prefix)}${search && `/${encodeURIComponent(search)}`}`;
 const keyLink = (kind, name) => `#/key/${kind === "counter" ? "kv" : kind}/${encodeURIComponent(name)}`;
 const folderOf = (name) => name.slice(0, name.lastIndexOf("/") + 1);
-const isFlat = (view) => view.search !== "" || view.filter === "conflicts";
+const isFlat = (view) => view.search !== "" || view.filter === "conflicts" || view.filter === "deleted";
 
 /** The panel with the keys of `view`. `reload` reads them anew, and `choose` marks the row with a link. */
 function keyList(view) {
@@ -51,14 +52,15 @@ function keyList(view) {
     const isWanted = () => isNewest() && root.isConnected;
     more.disabled = true;
     untilAnswered(async () => {
-      const found = await readKeys(view, from, wanted, isWanted);
+      const found = await (view.filter === "deleted" ? readDeletedKeys : readKeys)(view, from, wanted, isWanted);
       if (!isWanted()) return;
       const top = list.scrollTop;
       if (!from) fill(body);
       body.append(...found.items.map((item) => keyRow(item, view)));
       list.scrollTop = top;
       progress = found;
-      fill(state, progressText(view, found, body));
+      const mayBeDeleted = !body.childElementCount && view.filter !== "deleted";
+      fill(state, progressText(view, found, body), mayBeDeleted && [" · ", el("a", { href: viewLink({ ...view, filter: "deleted" }) }, "Look for deleted keys")]);
       nothing.hidden = body.childElementCount > 0;
       setText(nothing, found.cursor ? "Nothing found so far." : view.search || view.prefix || view.filter !== "all" ? "No matching keys." : "There are no keys yet.");
       more.hidden = !found.cursor;
@@ -98,7 +100,7 @@ function progressText(view, { cursor, scanned, nextKey }, body) {
 
 function keyRow(item, view) {
   const isFolder = item.kind === "folder";
-  const href = isFolder ? viewLink({ ...view, prefix: item.key }) : keyLink(item.kind, item.key);
+  const href = isFolder ? viewLink({ ...view, prefix: item.key }) : (item.isDeleted ? historyLink : keyLink)(item.kind, item.key);
   const name = item.key.slice(folderOf(view.prefix).length) || item.key;
   const link = el("a", { href, title: plain(item.key), tabindex: -1, class: isFolder && "folder", onclick: () => { if (href === location.hash) route(); } },
     el("bdi", {}, withMatch(name, view.search)));

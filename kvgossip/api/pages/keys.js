@@ -15,24 +15,29 @@ function keysScreen(main, [filter, prefix = "", search = ""]) {
 
 const conflictsScreen = (main) => keysScreen(main, ["conflicts"]);
 
-function keyScreen(main, [kind, name]) {
-  if (!STORES.includes(kind) || !name) {
+const historyScreen = (main, [kind, name, version = ""]) => keyScreen(main, [kind, name], version);
+
+/** Show a key or, if `version` is a string, its history. */
+function keyScreen(main, [kind, name], version = null) {
+  const isHistory = version !== null;
+  if (!STORES.includes(kind) || !name || (isHistory && kind in ELEMENTS)) {
     keysScreen(main, []);
     browser.open(null).prepend(el("p", { class: "notice", role: "status" }, "This link does not name a key."));
     return;
   }
-  const link = keyLink(kind, name);
-  if (!openBrowser(main).list?.has(link)) browser.show({ filter: "all", prefix: folderOf(name), search: "" });
+  const isListedAsDeleted = openBrowser(main).list?.has(historyLink(kind, name));
+  const link = isListedAsDeleted ? historyLink(kind, name) : keyLink(kind, name);
+  if (!browser.list?.has(link)) browser.show({ filter: "all", prefix: folderOf(name), search: "" });
   const pane = browser.open(link);
   const onChange = () => browser.list.reload();
   document.title = `${plain(name)} – kvgossip`;
-  if (kind !== "kv" && /^\.\.?$/.test(name)) {
+  if ((kind !== "kv" || isHistory) && /^\.\.?$/.test(name)) {
     claim(pane);
-    fill(pane, detailCard({ type: kind, name, body: [el("p", {}, "A browser cannot put this name in a URL. Use the command line instead:"), commandHere(READ_BY[kind].join(" "), name)] }));
+    fill(pane, detailCard({ type: kind, name, body: [el("p", {}, "A browser cannot put this name in a URL. Use the command line instead:"), commandHere(isHistory ? `history${kind === "mv" ? " --mv" : ""}` : READ_BY[kind].join(" "), name)] }));
     return;
   }
-  const show = { kv: () => showValue(pane, keyTarget(name), onChange), mv: () => showSiblings(pane, name, onChange) }[kind]
-    || (() => showElements(pane, kind, name, onChange));
+  const show = isHistory ? () => showHistory(pane, kind, name, version, onChange)
+    : { kv: () => showValue(pane, keyTarget(name), onChange), mv: () => showSiblings(pane, name, onChange) }[kind] || (() => showElements(pane, kind, name, onChange));
   const isWanted = claim(browser.root);
   untilAnswered(() => isWanted() && show(), (error) => fill(pane, el("p", { class: "notice bad", role: "alert" }, error.message)));
 }

@@ -11,6 +11,8 @@ const HEAL_WINDOW_MS = 4000;
 
 let nodes = [];
 let isPartitioned = false;
+/** When the first node applied the latest partition that this page has seen. */
+let partitionedAtMs = 0;
 /** What has let updates cross a partition since the page was opened, oldest first. `kind` is "heal" or "move" (of a
  *  node to the other side). `atMs` is when the first node applied it, and `lastMs` when the last one did. */
 let openings = [];
@@ -130,6 +132,7 @@ function noteRules() {
   isPartitioned = Boolean(dropping);
   const times = responding().map((node) => node.rulesChangedMs);
   const lastMs = Math.max(0, ...times);
+  if (isPartitioned && !wasPartitioned) partitionedAtMs = Math.min(...responding().filter((node) => node.dropsTo.length).map((node) => node.rulesChangedMs));
   if (isPartitioned && (!wasPartitioned || lastMs > rulesSeenMs)) adoptSides(dropping);
   if (lastMs <= rulesSeenMs) return;
   if (!isPartitioned) {

@@ -12,10 +12,10 @@ const replay = { atMs: 0, endMs: 0, mode: "live", frameMs: null };
 
 const dataOf = ({ root, kv, mv }) => ({ root, kv, mv });
 
-/** Follow the next write of a `kv` key on each of these nodes. `writeCount` is how many writes are about to be made. */
-function follow(key, writers, writeCount) {
+/** Follow the next write of a `kv` key on each of these nodes. `updateCount` is how many updates are about to be made. */
+function follow(key, writers, updateCount) {
   traces = writers.map((writer) => ({
-    key, writer, writeCount, reachable: reachableFrom(writer), wasPartitioned: isPartitioned,
+    key, writer, updateCount, reachable: reachableFrom(writer), wasPartitioned: isPartitioned,
     arrivals: new Map(), missed: new Set(), hops: [], sentCount: 0,
     after: new Map(nodes.map((node) => [node, node.after])),
     sent: new Map(nodes.map((node) => [node, node.sent])),

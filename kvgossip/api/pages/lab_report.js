@@ -86,7 +86,7 @@ function drawMeasures(trace) {
     ["Mean delay", "t_avg", formatMs(averageMs), "until gossip reached a node"],
     ["Longest delay", "t_last", formatMs(lastMs), "until gossip reached the last node"],
     ["Residue", "", `${Math.round(100 * residue)}%`, "of the reachable peers were missed by gossip"],
-    ["Traffic", "", (trace.sentCount / trace.writeCount / nodes.length).toFixed(1), "copies gossiped per node and write"],
+    ["Traffic", "", (trace.sentCount / trace.updateCount / nodes.length).toFixed(1), "copies gossiped per node and update"],
     ["Anti-entropy", "", String(trace.hops.filter((hop) => hop.by === "exchange").length), "nodes repaired by comparing Merkle trees"],
   ];
   redraw($("measures"), measures, () => measures.map(([name, symbol, value, meaning]) => el("div", {},

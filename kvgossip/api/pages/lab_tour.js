@@ -130,7 +130,7 @@ async function settle(writers) {
 async function writeNewKey() {
   const [writer, key] = [selectedNode(), `lab/note-${Date.now()}`];
   await pollAll();
-  follow(key, [writer], 1);
+  follow(key, [writer], updatesPerWrite(0));
   await runBatch(writer, [putOperation("kv", key, "hello")]);
   await settle([writer]);
 }
@@ -141,8 +141,9 @@ async function writeConflict() {
   checkSides();
   const sides = Math.random() < 0.5 ? [0, 1] : [1, 0];
   const writers = sides.map((side) => responding().find((node) => node.side === side));
+  if (isPartitioned) await switchHistoryOn(writers); // the policy may not have reached both sides
   for (const together of isPartitioned ? [writers] : writers.map((writer) => [writer])) {
-    follow(CONFLICT_KEY, together, 2 * together.length);
+    follow(CONFLICT_KEY, together, together.reduce((sum, writer) => sum + updatesPerWrite(writer.kv ? 1 : 0) + updatesPerWrite(writer.mv.length), 0));
     for (const writer of together) {
       await writeConflictKey(writer, SIDE_VALUES[writer.side]);
       await pollAll(); // also keeps the two timestamps apart
@@ -173,6 +174,7 @@ function drawLab() {
   assignLetters();
   drawStatus();
   drawConvergence();
+  drawLosses();
   drawLastWrite();
   drawNodeTable((node) => perform(() => moveNode(node)));
   drawTour();
@@ -183,6 +185,7 @@ async function refreshLab() {
   if (await pollCluster()) {
     updateTraces();
     updateHealing();
+    await updateLosses();
   }
   drawLab();
 }
@@ -217,6 +220,7 @@ async function startLab() {
   fill($("selected"), nodes.map((node) => el("option", {}, plain(node.name))));
   noteRules();
   if (isPartitioned) tourStep = 2;
+  await switchHistoryOn(responding().slice(0, 1));
   connectControls();
   $("lab").classList.add("ready");
   return every(LAB_POLL_MS, refreshLab, (error) => announce("The lab has run into an error", error.message));

@@ -6,6 +6,7 @@ const SCREENS = {
   keys: ["Keys", keysScreen],
   changes: ["Changes", changesScreen],
   key: ["", keyScreen],
+  history: ["", historyScreen],
   conflicts: ["", conflictsScreen],
 };
 const AGAIN_MS = 2000;

@@ -64,7 +64,7 @@ async function showSiblings(pane, name, onChange) {
   fill(pane, detailCard({
     type: "mv",
     name,
-    actions: values.length > 0 && asking("Delete…", `Delete ${plain(name)}?`, "Delete", () => write("DELETE"), "write", name),
+    actions: [historyButton("mv", name), values.length > 0 && asking("Delete…", `Delete ${plain(name)}?`, "Delete", () => write("DELETE"), "write", name)],
     body: [
       values.length > 1 && el("p", { class: "notice" }, `This key has ${values.length} siblings from concurrent writes. All of them are kept until a write resolves them.`),
       values.length ? el("div", { class: "siblings" }, values.map(card)) : el("p", { class: "notice" }, "This key does not exist yet. Saving a value creates it."),

@@ -45,7 +45,7 @@ async function readValue(target) {
   }
 }
 
-function valueOf(body, known) {
+function valueOf(body, known = {}) {
   let text = null;
   try { text = CHARS.decode(body); } catch { /* it is no text */ }
   return { body, text, ...known, writtenMs: Number(String(known.stamp || "").split(".")[0]) };
@@ -74,8 +74,9 @@ async function showValue(pane, target, onChange) {
   const again = () => showValue(pane, target, onChange);
   const changed = async () => { onChange(); await again(); };
   const editor = (label) => guarded("write", target.key, el("button", { type: "button", onclick: () => editValue(pane, target, value, onChange) }, label));
+  const versions = type !== "field" && historyButton("kv", target.key);
   if (value === null) {
-    const absent = el("div", { class: "empty" }, el("p", {}, `This ${type === "field" ? "field" : "key"} does not exist.`), el("div", { class: "row" }, editor("Create it")));
+    const absent = el("div", { class: "empty" }, el("p", {}, `This ${type === "field" ? "field" : "key"} does not exist.`), el("div", { class: "row" }, editor("Create it"), versions));
     fill(pane, detailCard({ type, name: target.name, key: target.key, body: absent }));
     return;
   }
@@ -99,6 +100,7 @@ async function showValue(pane, target, onChange) {
     key: target.key,
     actions: [
       !whyNot && editor("Edit"),
+      versions,
       el("button", { type: "button", onclick: () => saveFile(value, target.name) }, "Download"),
       asking("Delete…", `Delete ${plain(target.name)}?`, "Delete", remove, "write", target.key),
     ],

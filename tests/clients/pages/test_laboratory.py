@@ -77,7 +77,35 @@ def test_the_tour_ends_in_one_cluster_with_the_time_since_the_heal(tab: Tab) -> 
         converged_ms = max(state["arrivals"][-1]["at_ms"] for state in states)
         assert shown == tab.run(f"formatMs({converged_ms - healed_ms})")
         assert tab.run("document.documentElement.scrollWidth") <= 1280
+
+        writes = ["“cat” on n1", "“dog” on n4"]
+        lost, winner = writes if tab.run("conflict.first") == "cat" else reversed(writes)
+        tab.shows("The partition cost 1 write")
+        tab.shows(f"{lost} lost to {winner}, written ")
+        tab.click("Restore it from the history of lab/pet")
+        tab.until(
+            "document.querySelector('.versions [aria-current]').innerText.includes('lost to a concurrent')"
+        )
         assert tab.errors == []
+
+
+def test_the_lab_works_where_history_cannot_be_switched_on(tab: Tab) -> None:
+    """The page's requests for the history get the response of an older release."""
+    source = (
+        "const real = fetch; fetch = (url, more) => real(url.replace('/v1/history', '/v1/unknown'), more)"
+    )
+    script = tab.call("Page.addScriptToEvaluateOnNewDocument", source=source)
+    try:
+        with open_lab(tab, 2):
+            for label in ("Partition the network", "Write on both sides", "Heal the partition"):
+                press(tab, label)
+            tab.until(
+                f"{LABELS}.every((label) => label.endsWith('mv cat, dog')) && /\\d/.test({CONVERGENCE})"
+            )
+            tab.shows("The lost write cannot be shown")
+            assert tab.run("$('failure').textContent") == ""
+    finally:
+        tab.call("Page.removeScriptToEvaluateOnNewDocument", **script)
 
 
 def test_a_write_travels_along_an_edge_unless_motion_is_reduced(tab: Tab) -> None:
@@ -170,6 +198,7 @@ def test_a_dead_node_stops_nobody_and_a_second_round_begins_anew(tab: Tab) -> No
                 tab.shows("1 not responding")
             press(tab, "Heal the partition")
             tab.until(f"{LABELS}.filter((label) => label.endsWith('mv cat, dog')).length === {living}")
+            tab.shows("The partition cost 1 write")
         tab.shows("3 of 4 nodes that responded")
         for node in nodes:
             node.kill()
