@@ -42,7 +42,7 @@ def test_the_bytes_are_pinned():
     assert ROW_KEY.hex() == "06016bff00000000000500000000000000000001000000000000000200"
     assert encode_record(RECORD).hex() == "010000001b9ca16ea3616461a3612f6207c29194040301c30203cd03e864090176"
     assert (policy_key(b"\1p"), purge_key(b"\2k")) == (b"\7\1p", b"\x08\2k")
-    assert encode_policy(1, 2, 3).hex() == "0000000000000001000000020000000000000003"
+    assert encode_policy(1, 2, 3).hex() == "0000000000000001000000020000000000000003" + "00" * 16
 
 
 @pytest.mark.parametrize("record", [RECORD, RECORD.purged(), RECORD._replace(value=None, parents=())])
@@ -101,7 +101,7 @@ def test_with_all_records_exactly_the_overwritten_leaves_have_lost():
     assert lost_count > 1_000
 
 
-def test_with_records_missing_or_late_no_ancestor_is_reported_as_lost():
+def test_with_records_missing_or_late_no_ancestor_of_any_record_is_reported_as_lost():
     rng = Random(3)
     for _ in range(5_000):
         records = random_history(rng)
@@ -112,7 +112,7 @@ def test_with_records_missing_or_late_no_ancestor_is_reported_as_lost():
         }
         for loser, winner in find_losers(some).items():
             assert loser < winner
-            assert loser not in ancestors(records, winner) | ancestors(records, max(some))
+            assert not any(loser in ancestors(records, version) for version in some)
 
 
 def test_the_state_at_a_time_is_the_merge_of_the_writes_until_then_or_else_in_doubt():

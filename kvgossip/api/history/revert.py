@@ -41,6 +41,7 @@ def _show(result: revert.Reverted) -> Answer:
                 for key in result.collections
             ],
             "is_beyond_retention": result.is_beyond_retention,
+            "is_partly_covered": result.is_partly_covered,
             "cursor": result.cursor,
         }
     )

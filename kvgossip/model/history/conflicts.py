@@ -1,12 +1,9 @@
 """Which writes of a ``kv`` key have lost to a concurrent one, computed from the key's records alone.
 
 The *winning line* is the newest record, its parent, the parent of that, and so on. A write has lost if no
-record names it as a parent, and the winning line passes it by: some write of the line is later than it, and
-the line is known all the way down to its timestamp. A write always has a later timestamp than its parent, so
-such a write cannot be an ancestor of any later one on the line.
-
-The line has a *gap* where a record is missing or does not know its parents. A write before the gap may be an
-ancestor, so nothing is claimed about it.
+record names it as a parent, it is not the newest, and there is no *gap* after it. A gap is a parent without a
+record, or a record that does not know its parents. A write always has a later timestamp than its parent, so
+the write that replaced one after the last gap would be among the records.
 """
 
 from bisect import bisect_right
@@ -24,7 +21,10 @@ def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionI
     writes = {version: one for version, one in records.items() if one.source is not Source.SNAPSHOT}
     if not writes:
         return {}
-    line, gap = _winning_line(writes)
+    line, gap = [max(writes)], max(_gap_before(record, writes) for record in writes.values())
+    while (parent := _parent_of(writes[line[-1]])) is not None and parent in writes:
+        line.append(parent)
+    line.reverse()
     replaced = {parent.id for record in records.values() for parent in record.parents}
     return {
         version: line[bisect_right(line, version)]
@@ -34,20 +34,16 @@ def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionI
     }
 
 
-def _winning_line(writes: Mapping[VersionId, Record]) -> tuple[list[VersionId], Stamp]:
-    """The line in ascending order, and the timestamp before which it is not known."""
-    line, gap = [max(writes)], STAMP_ZERO
-    while True:
-        record = writes[line[-1]]
-        parent = record.parents[0].id if record.parents else None  # a snapshot comes second
-        if record.source is Source.LATE or (parent is not None and parent.stamp >= record.id.stamp):
-            gap = record.id.stamp
-        elif record.floor > (STAMP_ZERO if parent is None else parent.stamp):
-            gap = Stamp(record.floor + 1)
-        elif parent in writes:
-            assert parent is not None
-            line.append(parent)
-            continue
-        elif parent is not None:
-            gap = parent.stamp
-        return line[::-1], gap
+def _parent_of(record: Record) -> VersionId | None:
+    """A snapshot comes second. The order is checked so that a garbled record cannot form a cycle."""
+    return record.parents[0].id if record.parents and record.parents[0].id < record.id else None
+
+
+def _gap_before(record: Record, writes: Mapping[VersionId, Record]) -> Stamp:
+    """The timestamp before which a record may have replaced writes that it does not lead to."""
+    parent = _parent_of(record)
+    if record.source is Source.LATE:
+        return record.id.stamp
+    if record.floor > (STAMP_ZERO if parent is None else parent.stamp):
+        return Stamp(record.floor + 1)
+    return STAMP_ZERO if parent is None or parent in writes else parent.stamp

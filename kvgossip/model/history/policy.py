@@ -1,6 +1,6 @@
 """History policies and purge markers. Both are replicated last-write-wins rows.
 
-policy       POLICY  kind  prefix   ->  keep_ms  versions_max  since_ms
+policy       POLICY  kind  prefix   ->  keep_ms  versions_max  since_ms  extended_ms  shorter_ms
 purge marker PURGE   key            ->  nothing; it covers the versions before its own timestamp
 """
 
@@ -19,7 +19,7 @@ VERSIONS_MAX = 10_000
 POLICIES_MAX = 1_000
 """Every write is compared with each prefix. Nodes that set policies concurrently can exceed this."""
 POLICY_ROWS = Key(bytes([Kind.POLICY])), Key(bytes([Kind.POLICY + 1]))
-_BODY = struct.Struct(">QIQ")
+_BODY = struct.Struct(">QIQQQ")
 
 
 class Policy(NamedTuple):
@@ -31,7 +31,18 @@ class Policy(NamedTuple):
     prefix: Key
     retention: Retention
     since_ms: int
-    """The earliest time for which the records can be complete."""
+    """When history was switched on."""
+    extended_ms: int = 0
+    """When the retention period was last extended; 0 if it never was."""
+    shorter_ms: int = 0
+    """The shortest period before that. Versions that were replaced under it still expire by it."""
+
+    def is_complete(self, at_ms: int, wall_ms: int) -> bool:
+        """True if no version that was current at ``at_ms`` can have expired from the history."""
+        keep_ms = self.retention.keep_ms
+        if at_ms < self.extended_ms:
+            keep_ms = min(keep_ms, self.shorter_ms)
+        return at_ms >= max(self.since_ms, wall_ms - keep_ms)
 
 
 class Policies:
@@ -51,6 +62,11 @@ class Policies:
                 return policy if policy.retention.keep_ms else None
         return None
 
+    def covers_all(self, prefix: Key) -> bool:
+        """True if every key with this prefix is recorded."""
+        exempt = (one for one, policy in self.by_prefix.items() if not policy.retention.keep_ms)
+        return self.find(prefix) is not None and not any(one.startswith(prefix) for one in exempt)
+
     def overlapping(self, prefix: Key) -> list[Policy]:
         """The policies that record some key with this prefix."""
         longer = [self.by_prefix[one] for one in self.prefixes if one.startswith(prefix) and one != prefix]
@@ -66,8 +82,10 @@ def purge_key(key: Key) -> Key:
     return Key(bytes([Kind.PURGE]) + key)
 
 
-def encode_policy(keep_ms: int, versions_max: int, since_ms: int) -> bytes:
-    return _BODY.pack(keep_ms, versions_max, since_ms)
+def encode_policy(
+    keep_ms: int, versions_max: int, since_ms: int, extended_ms: int = 0, shorter_ms: int = 0
+) -> bytes:
+    return _BODY.pack(keep_ms, versions_max, since_ms, extended_ms, shorter_ms)
 
 
 def decode_policy(row_key: Key, entry: KvEntry) -> Policy | None:
@@ -75,9 +93,9 @@ def decode_policy(row_key: Key, entry: KvEntry) -> Policy | None:
     if entry.value is None:
         return None
     try:
-        keep_ms, versions_max, since_ms = _BODY.unpack_from(entry.value.body)
+        keep_ms, versions_max, *times_ms = _BODY.unpack_from(entry.value.body)
     except struct.error:
         raise EncodingError("a history policy ends early") from None
-    if not 0 < versions_max <= VERSIONS_MAX or max(keep_ms, since_ms) > STAMP_MS_MAX:
+    if not 0 < versions_max <= VERSIONS_MAX or max(keep_ms, *times_ms) > STAMP_MS_MAX:
         raise EncodingError("a history policy is out of range")
-    return Policy(Key(row_key[1:]), Retention(keep_ms, versions_max, entry.dot), since_ms)
+    return Policy(Key(row_key[1:]), Retention(keep_ms, versions_max, entry.dot), *times_ms)

@@ -78,6 +78,11 @@ class Record(NamedTuple):
     """About how many records the key has had up to this one."""
     is_purged: bool = False
 
+    @property
+    def written(self) -> Stamp:
+        """When the bytes were written, which is what a purge goes by. A touch does not renew a secret."""
+        return self.parents[0].id.stamp if self.source is Source.SNAPSHOT and self.parents else self.id.stamp
+
     def purged(self) -> "Record":
         """This record without the bytes of its value."""
         return (

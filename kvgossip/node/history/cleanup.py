@@ -183,7 +183,7 @@ class Cleanup:
         if row.entry is None or row.value is None:
             return
         record, purged_before = decode_record(row_key, row.value.body), self._rows.purged_before(key)
-        if record.id.stamp < purged_before and record.purged() != record:
+        if record.written < purged_before and record.purged() != record:
             self.request(key, is_thorough=True)
         elif not row.entry.touch:  # otherwise its retention period has begun
             current = self._current(key)
@@ -228,7 +228,7 @@ class Cleanup:
         expires_ms, until_ms = row.value.expires_ms, self._retained_until_ms(record, current, now)
         if (is_old or (knows_policy and policy is None)) and _is_open(row.value, record, until_ms):
             expires_ms = until_ms
-        if record.id.stamp < purged_before and record.purged() != record:
+        if record.written < purged_before and record.purged() != record:
             self._rows.put_record(row, record.purged(), expires_ms, now)
         elif expires_ms != row.value.expires_ms:
             self._rows.expire_at(row, expires_ms, now)

@@ -70,11 +70,13 @@ class PolicyTable:
         if not change.keep_ms:
             is_covered = self.policies.find(Key(change.key[:-1])) is not None
             return encode_policy(0, change.versions_max, now.wall_ms) if is_covered else None
-        old, since_ms = self.policies.find(change.key), now.wall_ms
-        if old is not None:  # a longer retention period does not bring back what has expired
-            is_longer = change.keep_ms > old.retention.keep_ms
-            since_ms = max(old.since_ms, now.wall_ms - old.retention.keep_ms if is_longer else 0)
-        return encode_policy(change.keep_ms, change.versions_max, since_ms)
+        old = self.policies.find(change.key)
+        if old is None:
+            return encode_policy(change.keep_ms, change.versions_max, now.wall_ms)
+        extended_ms, shorter_ms, keep_ms = old.extended_ms, old.shorter_ms, old.retention.keep_ms
+        if change.keep_ms > keep_ms:
+            extended_ms, shorter_ms = now.wall_ms, min(shorter_ms or keep_ms, keep_ms)
+        return encode_policy(change.keep_ms, change.versions_max, old.since_ms, extended_ms, shorter_ms)
 
     def _newest_stamp(self, key: Key) -> Stamp:
         """The latest timestamp of a key and its records, which a fast clock may have put in the future."""

@@ -21,10 +21,11 @@ from kvgossip.model.history.record import (
     decode_record,
     record_key,
     records_of,
+    version_of,
 )
-from kvgossip.model.history.replaced import is_superseded, snapshot_of, writes_in
+from kvgossip.model.history.replaced import snapshot_of, writes_in
 from kvgossip.model.ids import Key, Kind, ReplicaId
-from kvgossip.model.stamp import STAMP_ZERO, Stamp
+from kvgossip.model.stamp import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.value import Value
 from kvgossip.node.history.record_rows import as_register
 from kvgossip.node.reading.scan import STEP_BYTES, STEP_ROWS
@@ -68,6 +69,8 @@ class HistoryReader:
         self._wall_ms = wall_ms
         self._versions_max = 0 if policy is None else policy.retention.versions_max
         self._purged_before = purged_before(rows, key)
+        self._siblings = {one.id for one in writes_in(self.view.entry, _NO_RETENTION) if key[0] == Kind.MV}
+        """These are current, however old they are."""
         self._start, self._end = records_of(key)
         self._records: dict[VersionId, Record] = {}
         self._sizes: dict[VersionId, int] = {}
@@ -76,17 +79,16 @@ class HistoryReader:
         rows = self._rows.scan(self._start, self._end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=True)
         self.is_done = not rows
         for self._end, entry, _ in rows:
-            value = as_register(entry).live(self._wall_ms)
+            version, value = version_of(self._end)[0], as_register(entry).live(self._wall_ms)
+            if self.is_full and version not in self._records and version not in self._siblings:
+                self.is_done = version < min(self._siblings, default=VersionId(STAMP_MAX, version.dot))
+                if self.is_done:
+                    return
+                continue
             if value is None:
                 continue
             record = decode_record(self._end, value.body)
             self._versions_max = self._versions_max or record.retention.versions_max
-            if len(self._records) >= self._versions_max and record.id not in self._records:
-                self.is_done = self.key[0] == Kind.KV  # an old sibling may still be current
-                if self.is_done:
-                    return
-                if is_superseded(record.id, self.view.entry, is_seen=True):
-                    continue
             self._add(record)  # the record of a write comes after a late one, and takes its place
             self.has_records = True
             self.is_full = len(self._records) >= self._versions_max
@@ -106,19 +108,21 @@ class HistoryReader:
         versions = []
         for record in records:
             winner = lost_to.get(record.id)
-            if winner is not None and not _have_same_bytes(record, self._records[winner]):
-                versions.append(Version(record, self._sizes[record.id], State.LOST, winner.dot))
+            if winner is not None:
+                state = _state_of_loser(record, self._records[winner])
+                lost = winner.dot if state is State.LOST else None
+                versions.append(Version(record, self._sizes[record.id], state, lost))
                 continue
             state = State.REPLACED
             if record.id in held or (record is records[0] and _is_awaited(record, entry)):
                 state = State.CURRENT
-            elif record.id not in replaced and winner is None and self.key[0] == Kind.KV:
+            elif record.id not in replaced and self.key[0] == Kind.KV:
                 state = State.UNKNOWN if record.source is Source.WRITE else State.REPLACED
             versions.append(Version(record, self._sizes[record.id], state))
         return versions
 
     def _add(self, record: Record) -> None:
-        if record.id.stamp < self._purged_before:
+        if record.written < self._purged_before:
             record = record.purged()
         value = record.value
         self._sizes[record.id] = 0 if value is None else len(value.body)
@@ -135,7 +139,7 @@ def purged_before(rows: RowSource, key: Key) -> Stamp:
 def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Value | None:
     """The whole value of a version that a reader has returned. None if it has none, or no longer."""
     record = version.record
-    if record.value is None or record.is_purged or record.id.stamp < purged_before(rows, key):
+    if record.value is None or record.is_purged or record.written < purged_before(rows, key):
         return None
     if version.size <= INLINE_BYTES_MAX:
         return record.value
@@ -159,7 +163,10 @@ def _is_awaited(newest: Record, entry: Entry | None) -> bool:
     return entry is None or newest.id.stamp > entry.last_stamp
 
 
-def _have_same_bytes(one: Record, other: Record) -> bool:
-    if one.value is None or other.value is None:
-        return one.value is other.value
-    return not (one.is_purged or other.is_purged) and one.value.body == other.value.body
+def _state_of_loser(loser: Record, winner: Record) -> State:
+    """A write loses nothing to one of the same bytes, and after a purge nobody can tell."""
+    if loser.value is None or winner.value is None:
+        return State.REPLACED if loser.value is winner.value else State.LOST
+    if loser.is_purged or winner.is_purged:
+        return State.UNKNOWN
+    return State.REPLACED if loser.value.body == winner.value.body else State.LOST

@@ -139,7 +139,7 @@ class Recorder:
                     self._rows.expire_at(row, expires_ms, now)
                 return decode_record(row.key, value.body).depth
         if expires_ms > now.wall_ms:
-            is_purged = version.id.stamp < self._rows.purged_before(key)
+            is_purged = version.written < self._rows.purged_before(key)
             self._rows.put_record(row, version.purged() if is_purged else version, expires_ms, now)
         return 1
 

@@ -48,6 +48,8 @@ class Reverted:
     """Sets and maps with the prefix, which have no history."""
     is_beyond_retention: bool = False
     """True if keys may be missing from the result, because all their records have expired."""
+    is_partly_covered: bool = False
+    """True if history is off for a part of the prefix, where deleted keys leave no trace."""
 
 
 async def revert_key(caller: Caller, key: Key, to: str, *, ttl: str | None, is_dry: bool) -> Reverted:
@@ -82,6 +84,7 @@ async def revert_prefix(
     if position is None:
         result.unsynchronized = await synchronize(caller)
         result.is_beyond_retention = _check_reach(caller, prefix, to_ms)
+        result.is_partly_covered = not caller.node.replica.history_policies.covers_all(prefix)
         result.collections = await _find_collections(caller, name_of(prefix))
     until_s, has_failed = monotonic() + PAGE_S, True
     try:
@@ -127,7 +130,7 @@ def _check_reach(caller: Caller, prefix: Key, at_ms: int) -> bool:
             f"the history of these keys begins after {format_time(at_ms)}; the earliest allowed time is"
             f" {format_time(earliest_ms)}",
         )
-    return any(at_ms < max(one.since_ms, caller.wall_ms() - one.retention.keep_ms) for one in policies)
+    return not all(policy.is_complete(at_ms, caller.wall_ms()) for policy in policies)
 
 
 async def _revert_recorded(

@@ -85,7 +85,7 @@ def plan_time(caller: Caller, history: KeyHistory, at_ms: int) -> Step:
         {version: one.record for version, one in by_id.items()},
         until,
         is_multi_value=key[0] == Kind.MV,
-        is_complete=at_ms >= wall_ms - policy.retention.keep_ms,
+        is_complete=policy.is_complete(at_ms, wall_ms),
         is_trimmed=history.reader.is_full,
     )
     if isinstance(records, Doubt):

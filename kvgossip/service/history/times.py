@@ -3,6 +3,7 @@
 import re
 from datetime import UTC, datetime, timedelta
 
+from kvgossip.config import STAMP_MS_MAX
 from kvgossip.service.duration import parse_duration_ms
 
 _RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d(:\d\d(\.\d{1,9})?)?([Zz]|[+ -]\d\d:\d\d)", re.ASCII)
@@ -22,7 +23,7 @@ def parse_time_ms(text: str, wall_ms: int) -> int | None:
         moment = datetime.fromisoformat(re.sub(r" (?=\d\d:\d\d$)", "+", text.upper()))
     except ValueError:
         return None
-    return max((moment - _EPOCH) // _MS, 0)
+    return min(max((moment - _EPOCH) // _MS, 0), STAMP_MS_MAX)
 
 
 def format_time(wall_ms: int) -> str:

@@ -5,8 +5,9 @@ ancestor neither of that write nor of the newest one in the report. Every read o
 
 In the end, a write must be reported as lost exactly if it is not the newest, no write has replaced it, and
 the first later write of the winning line has other bytes. That is judged for each write of which all later
-ones have their records. One exception is documented: a write that is more than the retention period older
-than a write that found no row of the key may be reported as unknown.
+ones have their records. There are two documented exceptions. Purged values cannot be compared. And a write
+that is more than the retention period older than a write that found no row of the key may be reported as
+unknown.
 """
 
 from collections.abc import Sequence
@@ -37,7 +38,7 @@ class ConflictsAreExact(Checker):
                 loser, winner = version.record.id, by_dot[version.lost_to].record.id
                 newest = max(one.record.id for one in versions if one.record.source is Source.WRITE)
                 ancestors = {*self._lineage.line_of(key, winner), *self._lineage.line_of(key, newest)}
-                is_same = _body(writes[loser]) == _body(writes[winner]) and not _are_purged(versions)
+                is_same = _body(writes[loser]) == _body(writes[winner])
                 if winner < loser or loser in ancestors or is_same:
                     raise self.fail(
                         f"{node} says that {writes[loser].operation} lost to {writes[winner].operation}"
@@ -54,15 +55,16 @@ class ConflictsAreExact(Checker):
         for version in [version for version in writes if version.stamp > boundary]:
             winner = min((other for other in line if other > version), default=None)
             has_lost = winner is not None and version not in replaced
-            if has_lost and winner is not None and _body(writes[version]) == _body(writes[winner]):
-                if _are_purged(versions):
+            if has_lost and winner is not None:
+                bodies = _body(writes[version]), _body(writes[winner])
+                if None not in bodies and (shown[version].record.is_purged or shown[winner].record.is_purged):
                     continue
-                has_lost = False
+                has_lost = bodies[0] != bodies[1]
             state = shown[version].state
             if state is State.UNKNOWN and any(
                 not writes[other].had_row
                 and stamp_ms(other.stamp) - shown[other].record.retention.keep_ms >= stamp_ms(version.stamp)
-                for other in line
+                for other in writes
                 if other > version
             ):
                 continue
@@ -76,8 +78,3 @@ class ConflictsAreExact(Checker):
 
 def _body(write: TrueWrite) -> bytes | None:
     return None if write.operation.value is None else write.operation.value.body
-
-
-def _are_purged(versions: Sequence[Version]) -> bool:
-    """A purge leaves nothing by which two values could be compared."""
-    return any(version.record.is_purged for version in versions)

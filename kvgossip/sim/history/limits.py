@@ -87,4 +87,4 @@ class PurgedValuesStayGone(CleanupChecker):
 
 
 def _is_exposed(record: Record, purged_before: Stamp) -> bool:
-    return record.id.stamp < purged_before and record.value is not None and bool(record.value.body)
+    return record.written < purged_before and record.value is not None and bool(record.value.body)

@@ -53,8 +53,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "lost-delete-not-reported",
         "node/history/reading.py",
-        "return one.value is other.value",
-        "return True",
+        "return State.REPLACED if loser.value is winner.value else State.LOST",
+        "return State.REPLACED",
         "ConflictsAreExact",
     ),
     _mutant(
@@ -74,7 +74,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "purge-not-applied-to-reads",
         "node/history/reading.py",
-        "if record.id.stamp < self._purged_before:",
+        "if record.written < self._purged_before:",
         "if False:",
         "PurgedValuesStayGone",
     ),

@@ -7,6 +7,7 @@ from itertools import count
 
 import pytest
 
+from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.history.policy import Policies
 from kvgossip.service.history import policies, revert
 from kvgossip.service.history.times import format_time, parse_time_ms
@@ -60,7 +61,11 @@ def test_policies_are_listed_changed_and_removed():
         assert served.get("/v1/history").json() == {"policies": []}
         first = served.put("/v1/history/kv?prefix=a/&keep=30d&versions=7", b"").json()["policy"]
         assert first | {"since_ms": 0} == {
-            **{"kind": "kv", "prefix": "a/", "keep_ms": 30 * 86_400_000, "versions": 7, "since_ms": 0}
+            "kind": "kv",
+            "prefix": "a/",
+            "keep_ms": 30 * 86_400_000,
+            "versions": 7,
+            "since_ms": 0,
         }
         assert served.put("/v1/history/kv?prefix=a/&keep=1s", b"").json()["policy"] == first | {
             "keep_ms": 1_000
@@ -168,11 +173,14 @@ def test_a_revert_leaves_alone_and_lists_what_the_history_does_not_prove(served,
     assert revert_all(served, f"kv?prefix={prefix}&to={to}") == {
         **dict.fromkeys(("short", "off"), "not-reached"),
         **dict.fromkeys(("counter", "fresh"), "incremented"),
-        **{"purged": "purged", "touched": "restore"},
+        "purged": "purged",
+        "touched": "restore",
     }
     assert {served.get(f"/v1/kv/{prefix}{name}").body for name in ("short", "off", "purged", "counter")} == {
         b"2"
     }
+    assert post(served, f"kv?prefix={prefix}&to={to}").json()["is_partly_covered"]
+    assert not post(served, f"kv?prefix={prefix}s&to={to}").json()["is_partly_covered"]
     assert served.get(f"/v1/kv/{prefix}touched").headers["kv-expires"] == expires
 
 
@@ -271,7 +279,7 @@ def test_writes_on_the_redis_port_are_recorded():
             "getdel a",
             "exec",
             "rename b a",
-            "flushall",
+            "del a",
         )
         port.connect().pipeline(*commands)
         assert [one.get("value") for one in versions(port.http, "kv/a")] == [None, "2", None, "2x", "2", "1"]
@@ -300,6 +308,7 @@ def test_a_revert_first_fetches_what_a_reachable_member_has(monkeypatch):
         ("1970-01-01T00:00:01", None),
         ("1970-13-01T00:00:01Z", None),
         ("0001-01-01T00:00:00+23:00", 0),
+        ("9999-12-31T23:59:59-01:00", STAMP_MS_MAX),
         ("", None),
     ],
 )

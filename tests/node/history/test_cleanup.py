@@ -1,7 +1,7 @@
 """The history stays within its limits, and a purge reaches every copy."""
 
 from kvgossip.node.history import cleanup
-from kvgossip.node.writing.changes import Purge
+from kvgossip.node.writing.changes import Purge, Touch
 from tests.node.hand import Hand, kv, mv, roots, run, with_tuning
 from tests.node.history.recorded import change, cluster, keep, read, shown, stored
 
@@ -98,6 +98,29 @@ def test_a_late_record_that_is_made_after_a_purge_never_has_the_value():
     hand.write(KEY, b"new")
     assert not holds(hand, b"secret")
     assert shown(hand, KEY) == [(b"new", "current"), (b"", "replaced")]
+
+
+def test_a_touch_after_a_purge_does_not_bring_the_value_into_the_history():
+    hand = Hand()
+    keep(hand)
+    hand.write(KEY, b"secret")
+    change(hand, Purge(KEY))
+    change(hand, Touch(KEY, hand.now.wall_ms + 60_000))
+    assert {body for body, _ in shown(hand, KEY)} == {b""}
+    hand.write(KEY, None)
+    run([hand], 100)
+    assert not holds(hand, b"secret")
+
+
+def test_a_reader_does_not_walk_over_the_tombstones_of_trimmed_records(monkeypatch):
+    hand = Hand()
+    keep(hand, versions=1)
+    for _ in range(300):
+        hand.write(KEY, b"1")
+    run([hand], 1_000)
+    scans, scan = [], hand.store.scan
+    monkeypatch.setattr(hand.store, "scan", lambda *args, **kwargs: scans.append(1) or scan(*args, **kwargs))
+    assert len(read(hand, KEY)) == len(scans) == 1
 
 
 def test_what_overflows_the_queue_is_left_to_an_early_walk(monkeypatch):

@@ -165,6 +165,23 @@ def test_concurrent_writes_of_the_same_bytes_lose_nothing(loser, winner, state):
     assert shown(one, KEY) == [(winner, "current"), (loser, state)]
 
 
+def test_after_a_purge_nobody_can_tell_whether_concurrent_values_were_equal():
+    one, two = hands = cluster()
+    partitioned(hands, (one, b"1"), (two, b"1"))
+    change(one, Purge(KEY))
+    assert shown(one, KEY) == [(b"", "current"), (b"", "unknown")]
+
+
+def test_a_longer_retention_period_does_not_vouch_for_the_time_before_it(hand):
+    at_ms = hand.now.wall_ms + 5
+    hand.ms += 10
+    keep(hand, b"\1config/", 24 * HOUR_MS)
+    policy = hand.replica.history_policies.find(KEY)
+    assert policy.is_complete(at_ms, at_ms + HOUR_MS)
+    assert not policy.is_complete(at_ms, at_ms + 2 * HOUR_MS)
+    assert policy.is_complete(at_ms + 5, at_ms + 2 * HOUR_MS)
+
+
 def test_a_write_before_a_gap_is_unknown_and_never_lost(hand):
     hand.write(KEY, b"1")
     keep(hand, b"\1config/", 0)
