@@ -106,13 +106,20 @@ def test_the_replies_equal_those_of_redis(reference, seed):
     compare(reference, seed, 400)
 
 
+def test_a_string_deletes_the_hash_that_it_replaces():
+    """No reply shows this until the string expires, so the comparison cannot find it."""
+    with redis_port() as port:
+        port.connect().pipeline("hset a f 1", "hset b f 1", "set a x")
+        assert [port.http.get(f"/v1/map/{name}?field=f").status for name in "ab"] == [404, 200]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "mutant"),
     [
         ("kvgossip.node.writing.transaction.StagedStore.note", lambda *_: None),
         ("kvgossip.runtime.read_cache.ReadCache.invalidate", lambda *_: None),
-        ("kvgossip.service.keyspace.strings.delete_collections", lambda *_: ()),
+        ("kvgossip.service.keyspace.collections.delete_collections", lambda *_: ()),
     ],
 )
 def test_that_comparison_catches_a_wrong_server(reference, monkeypatch, name, mutant):
