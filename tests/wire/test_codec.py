@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvgossip.config import FRAME_BYTES_MAX, KEY_BYTES_MAX, WIRE_VERSION
+from kvgossip.config import FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError
-from kvgossip.model.ids import Address, Generation, Key, ReplicaId, StartNumber
+from kvgossip.model.ids import ROW_KEY_BYTES_MAX, Address, Generation, Key, ReplicaId, StartNumber
 from kvgossip.model.member import Member, Standing
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
@@ -291,14 +291,14 @@ WRONG_FIELDS: list[tuple[str, list[Any]]] = [
     ("an int where a bool is due", [10, [], 1]),
     ("a wall time beyond any stamp", [2, 1, 1, 1 << 45]),
     ("an empty key", [30, b"\x01", bytes(16), 0]),
-    ("a key that is too long", [30, b"\x01" + b"k" * (KEY_BYTES_MAX + 1), bytes(16), 0]),
+    ("a key that is too long", [30, b"\x01" + b"k" * ROW_KEY_BYTES_MAX, bytes(16), 0]),
     ("a digest of 15 bytes", [30, KEY, bytes(15), 0]),
     ("a digest of 17 bytes", [30, KEY, bytes(17), 0]),
     ("an offset beyond any entry", [30, KEY, bytes(16), 1 << 40]),
     ("fingerprints of 7 bytes", [41, 1, bytes(16), 1, bytes(16), bytes(7)]),
     ("a range of 65 bits", [42, 1, 1, [(0, 65, b"")], []]),
     ("ranges of 8 bytes", [44, 1, 1, bytes(8), b""]),
-    ("a position longer than a key", [44, 1, 1, b"", bytes(KEY_BYTES_MAX + 2)]),
+    ("a position longer than a key", [44, 1, 1, b"", bytes(ROW_KEY_BYTES_MAX + 1)]),
     ("an entry without data", [20, 1, [(KEY,)], []]),
     ("an entry that is a map", [20, 1, [{b"k": b"v"}], []]),
     ("entries that are no array", [20, 1, b"", []]),
