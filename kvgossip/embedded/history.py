@@ -124,6 +124,7 @@ def _reverted(result: revert.Reverted) -> Reverted:
         tuple(result.unsynchronized),
         tuple(map(_named, result.collections)),
         result.is_beyond_retention,
+        result.is_partly_covered,
     )
 
 

@@ -18,7 +18,7 @@ ENTRY_FORMAT = 1
 CLOUD_FORMAT = 2
 """The format of an ``mv`` entry whose cover has a cloud."""
 
-_TOMBSTONE = 1
+TOMBSTONE_FLAG = 1
 _EXPIRES = 2
 TOUCH_FLAG = 4
 
@@ -43,7 +43,7 @@ def encode_kv(entry: KvEntry) -> bytes:
     if touch is not None:
         return _encode_touched(entry, touch)
     if value is None:
-        return _KV_HEAD.pack(ENTRY_FORMAT, _TOMBSTONE, entry.stamp, dot.writer, dot.counter)
+        return _KV_HEAD.pack(ENTRY_FORMAT, TOMBSTONE_FLAG, entry.stamp, dot.writer, dot.counter)
     if not value.expires_ms and not value.content_type:  # as in most values
         return _KV_HEAD.pack(ENTRY_FORMAT, 0, entry.stamp, dot.writer, dot.counter) + b"\0" + value.body
     head = _KV_HEAD.pack(ENTRY_FORMAT, _flags(value), entry.stamp, dot.writer, dot.counter)
@@ -54,7 +54,7 @@ def _encode_touched(entry: KvEntry, touch: Touch) -> bytes:
     """The value as it was written, with the touch before its content type."""
     value, dot = entry.value, entry.dot
     expires = b"" if not touch.written_ms else _U64.pack(touch.written_ms)
-    flags = TOUCH_FLAG | (_TOMBSTONE if value is None else _EXPIRES if expires else 0)
+    flags = TOUCH_FLAG | (TOMBSTONE_FLAG if value is None else _EXPIRES if expires else 0)
     renewed_ms = 0 if value is None else value.expires_ms
     head = _KV_HEAD.pack(ENTRY_FORMAT, flags, entry.stamp, dot.writer, dot.counter)
     touched = _TOUCH_BYTES.pack(touch.stamp, *touch.dot, renewed_ms)
@@ -72,7 +72,7 @@ def decode_kv(data: bytes) -> KvEntry:
     end = _KV_HEAD.size
     if flags == 0 and data[end] == 0:  # neither expiry nor content type, as in most values
         return _new(KvEntry, (dot, stamp, _new(Value, (data[end + 1 :], "", 0)), None))
-    if flags == _TOMBSTONE:
+    if flags == TOMBSTONE_FLAG:
         require(len(data) == end, "bytes follow a tombstone")
         return KvEntry(dot, stamp, None)
     if flags & TOUCH_FLAG:
@@ -91,13 +91,13 @@ def peek_lasting(data: bytes) -> Stamp | None:
 
 
 def _decode_touched(data: bytes, flags: int, entry: KvEntry, start: int) -> KvEntry:
-    require(flags in (0, _TOMBSTONE, _EXPIRES), "unknown flags")
+    require(flags in (0, TOMBSTONE_FLAG, _EXPIRES), "unknown flags")
     written_ms, end = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
     stamp, writer, counter, renewed_ms = _TOUCH_BYTES.unpack_from(data, end)
     require(renewed_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
     touch = Touch(checked_dot(writer, counter), checked_stamp(stamp), written_ms)
     end += _TOUCH_BYTES.size
-    if flags == _TOMBSTONE:
+    if flags == TOMBSTONE_FLAG:
         require(len(data) == end and not renewed_ms, "bytes follow a tombstone, or it expires")
         return entry._replace(touch=touch)
     content_type, end = _decode_type(data, end)
@@ -117,7 +117,7 @@ def encode_mv(entry: MvEntry) -> bytes:
     parts.append(_U32.pack(len(entry.siblings)))
     for sibling in entry.siblings:
         value = sibling.value
-        flags = _TOMBSTONE if value is None else _flags(value)
+        flags = TOMBSTONE_FLAG if value is None else _flags(value)
         parts.append(_MV_SIBLING.pack(*sibling.dot, sibling.stamp, flags))
         if value is not None:
             parts += [_encode_attributes(value), _U32.pack(len(value.body)), value.body]
@@ -168,7 +168,7 @@ def _decode_sibling(data: bytes, start: int) -> tuple[Sibling, int]:
     replica, counter, stamp, flags = _MV_SIBLING.unpack_from(data, start)
     end = start + _MV_SIBLING.size
     dot = checked_dot(replica, counter)
-    if flags == _TOMBSTONE:
+    if flags == TOMBSTONE_FLAG:
         return Sibling(dot, checked_stamp(stamp), None), end
     content_type, expires_ms, end = _decode_attributes(data, flags, end)
     (length,) = _U32.unpack_from(data, end)
@@ -196,7 +196,7 @@ def removed_element(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvEntry, bytes
     vector[dot.writer] = dot.counter
     cover = Cover({writer: ((1, counter),) for writer, counter in vector.items()})
     packed = b"".join([_DOT.pack(*last) for last in sorted(vector.items())])
-    sibling = _MV_SIBLING.pack(*dot, stamp, _TOMBSTONE)
+    sibling = _MV_SIBLING.pack(*dot, stamp, TOMBSTONE_FLAG)
     return MvEntry(cover, (Sibling(dot, stamp, None),)), data[:1] + _U32.pack(
         len(vector)
     ) + packed + _ONE + sibling

@@ -91,6 +91,8 @@ def _warn(result: Reverted) -> None:
             "that time is beyond what the history of some keys retains; keys whose versions have all expired"
             " are neither listed nor restored"
         )
+    if result.is_partly_covered:
+        note("history is off for a part of this prefix; keys that were deleted there may not be listed")
     unrecorded = sum(one.is_unrecorded for one in result.keys)
     if unrecorded:
         note(f"the node could not record the revert of {counted(unrecorded, 'key')} in the history")
@@ -109,4 +111,5 @@ def _document(result: Reverted, *, is_dry: bool) -> dict[str, object]:
         "unsynchronized": result.unsynchronized,
         "not_covered": [{"kind": kind, "key": name} for kind, name in result.not_covered],
         "is_beyond_retention": result.is_beyond_retention,
+        "is_partly_covered": result.is_partly_covered,
     }

@@ -144,6 +144,8 @@ class Reverted:
     """``(kind, name)`` for up to 100 sets and 100 maps under the prefix. They have no history."""
     is_beyond_retention: bool = False
     """True if the history of some keys may have expired entirely, so that ``keys`` may be incomplete."""
+    is_partly_covered: bool = False
+    """True if history is off for a part of the prefix. Keys that were deleted there may not be listed."""
 
     @property
     def written(self) -> tuple[RevertedKey, ...]:
@@ -172,4 +174,5 @@ class Reverted:
             tuple(document["unsynchronized"]),
             tuple((one["kind"], one["key"]) for one in document["not_covered"]),
             document["is_beyond_retention"],
+            document["is_partly_covered"],
         )

@@ -27,6 +27,7 @@ _RECORD = bytes([Kind.RECORD])
 _SUFFIX = struct.Struct(">BQQQB")
 _HEAD = struct.Struct(">BI")
 _SEPARATOR = 0xFF
+_DEPTH_FIELD = 7
 
 
 class Source(IntEnum):
@@ -133,6 +134,15 @@ def encode_record(record: Record) -> bytes:
         )
     )
     return b"".join((_HEAD.pack(FORMAT, len(header)), header, b"" if value is None else value.body))
+
+
+def depth_of(body: bytes) -> int:
+    """The ``depth`` of a record, at a fraction of the cost of decoding it; 1 if the record is garbled."""
+    try:
+        depth = msgpack.unpackb(body[_HEAD.size : _HEAD.size + _HEAD.unpack_from(body)[1]])[_DEPTH_FIELD]
+    except (struct.error, ValueError, TypeError, LookupError):
+        return 1
+    return depth if type(depth) is int and 0 < depth < 1 << 62 else 1
 
 
 def decode_record(row_key: Key, body: bytes) -> Record:

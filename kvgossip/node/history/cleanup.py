@@ -20,13 +20,14 @@ from kvgossip.model.entry import Entry
 from kvgossip.model.history.record import (
     Record,
     Source,
-    VersionId,
     decode_record,
     key_of,
     records_of,
+    version_of,
 )
 from kvgossip.model.history.replaced import ended_ms, is_superseded
 from kvgossip.model.ids import Key, Kind, ReplicaId
+from kvgossip.model.plain_encoding import TOMBSTONE_FLAG, TOUCH_FLAG
 from kvgossip.model.stamp import Stamp, stamp_ms
 from kvgossip.model.value import Value
 from kvgossip.node.contract.effects import Now
@@ -34,12 +35,12 @@ from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.history.record_rows import HeldRow, RecordRows
 from kvgossip.node.writing.admission import Admission
 from kvgossip.node.writing.journal import Journal
-from kvgossip.node.writing.staging import META_HISTORY, SCAN_BYTES, Staged, Staging
+from kvgossip.node.writing.staging import META_HISTORY, SCAN_BYTES, Ahead, Staged, Staging
 from kvgossip.store.base import Store
 
 STEP_MS = 10
 STEP_COST = 256
-"""About 2 ms. Reading a record costs 1, and 1 more for each ``BYTES_PER_COST``."""
+"""A few milliseconds. Scanning four records costs 1, and so does reading ``BYTES_PER_COST``."""
 BYTES_PER_COST = 4 << 10
 WRITE_COST = 3
 KEY_COST = 8
@@ -61,8 +62,10 @@ class _Cleaning:
     is_thorough: bool
     """Otherwise it ends at the records that were removed before, of which a hot key has very many."""
     kept_count: int = 0
-    last_kept: VersionId | None = None
-    newest: Record | None = None
+    last_kept: bytes = b""
+    versions_max: int = 0
+    """0 until the newest record has been read."""
+    is_off: bool = False
 
 
 class Cleanup:
@@ -188,45 +191,64 @@ class Cleanup:
         elif not row.entry.touch:  # otherwise its retention period has begun
             current = self._current(key)
             until_ms = self._retained_until_ms(record, current, now)
-            if self._is_superseded(record, current) and _is_open(row.value, record, until_ms):
+            if self._is_superseded(row_key, current) and _is_open(row.value, record, until_ms):
                 self._rows.expire_at(row, until_ms, now)
                 self.request(key)
 
     def _clean(self, cleaning: _Cleaning, now: Now) -> None:
+        """Look at the next records of a key. Most need nothing, and those are not even decoded."""
         key, start = cleaning.key, records_of(cleaning.key)[0]
         rows = self._store.scan(start, cleaning.end, rows_max=SCAN_ROWS, bytes_max=SCAN_BYTES, reverse=True)
-        self._cost += KEY_COST + len(rows) + sum(len(row.data) for row in rows) // BYTES_PER_COST
-        has_live, ahead = False, dict(rows)
-        if rows:
-            cleaning.end = rows[-1].key
-            current, purged_before = self._current(key), self._rows.purged_before(key)
-            for row in [self._rows.find(row_key, ahead) for row_key in ahead]:
-                if row.value is not None:
-                    has_live = True
-                    self._clean_row(cleaning, row, current, purged_before, now)
-        if not rows or not (has_live or cleaning.is_thorough):
+        self._cost += KEY_COST + len(rows) // 4 + sum([len(data) for _, data in rows]) // BYTES_PER_COST
+        if not rows:
             self._cleaning = None
+            return
+        ahead, current, purged_before = dict(rows), self._current(key), self._rows.purged_before(key)
+        for cleaning.end in ahead:
+            data = self._staging.find(cleaning.end, ahead)
+            if data is None or data[1] & TOMBSTONE_FLAG:
+                if not cleaning.is_thorough and cleaning.kept_count >= cleaning.versions_max > 0:
+                    self._cleaning = None
+                    return
+                continue
+            if not cleaning.versions_max:
+                self._read_limits(cleaning, self._rows.find(cleaning.end, ahead))
+            if not self._trim(cleaning, ahead, current, now) and (purged_before or not data[1] & TOUCH_FLAG):
+                self._tidy(self._rows.find(cleaning.end, ahead), cleaning, current, purged_before, now)
 
-    def _clean_row(
-        self, cleaning: _Cleaning, row: HeldRow, current: Entry | None, purged_before: Stamp, now: Now
+    def _read_limits(self, cleaning: _Cleaning, newest: HeldRow) -> None:
+        """A node that has not seen the policy of the newest record may have an older one, or none."""
+        assert newest.value is not None
+        retention = decode_record(newest.key, newest.value.body).retention
+        if self._staging.committed_clock.covers(retention.policy_dot):
+            policy = self._table.policies.find(cleaning.key)
+            cleaning.is_off, retention = policy is None, retention if policy is None else policy.retention
+        cleaning.versions_max = max(retention.versions_max, 1)
+
+    def _trim(self, cleaning: _Cleaning, ahead: Ahead, current: Entry | None, now: Now) -> bool:
+        """Remove the record at ``cleaning.end`` if it is beyond the limit, and otherwise count it."""
+        version = cleaning.end[:-1]  # the same for a late record and the real one
+        if version == cleaning.last_kept:
+            return False
+        if cleaning.kept_count >= cleaning.versions_max and self._is_superseded(cleaning.end, current):
+            self._rows.put(self._rows.find(cleaning.end, ahead), None, now)
+            self._journal.count("history_trimmed")
+            self._cost += WRITE_COST
+            return True
+        cleaning.kept_count, cleaning.last_kept = cleaning.kept_count + 1, version
+        return False
+
+    def _tidy(
+        self, row: HeldRow, cleaning: _Cleaning, current: Entry | None, purged_before: Stamp, now: Now
     ) -> None:
+        """Blank a record that a purge covers, and start the retention period of one that is not current."""
         assert row.value is not None
         record = decode_record(row.key, row.value.body)
-        cleaning.newest = newest = cleaning.newest or record
-        # A node that has not seen the policy of the newest record may have an older one, or none.
-        knows_policy = self._staging.committed_clock.covers(newest.retention.policy_dot)
-        policy = self._table.policies.find(cleaning.key) if knows_policy else None
-        retention = newest.retention if policy is None else policy.retention
-        is_old = self._is_superseded(record, current)
-        if record.id != cleaning.last_kept:
-            if cleaning.kept_count >= retention.versions_max and is_old:
-                self._rows.put(row, None, now)
-                self._journal.count("history_trimmed")
-                self._cost += WRITE_COST
-                return
-            cleaning.kept_count, cleaning.last_kept = cleaning.kept_count + 1, record.id
+        self._cost += 2
         expires_ms, until_ms = row.value.expires_ms, self._retained_until_ms(record, current, now)
-        if (is_old or (knows_policy and policy is None)) and _is_open(row.value, record, until_ms):
+        if (cleaning.is_off or self._is_superseded(row.key, current)) and _is_open(
+            row.value, record, until_ms
+        ):
             expires_ms = until_ms
         if record.written < purged_before and record.purged() != record:
             self._rows.put_record(row, record.purged(), expires_ms, now)
@@ -241,9 +263,11 @@ class Cleanup:
         self._cost += len(data or b"") // BYTES_PER_COST
         return None if data is None else decode_entry(key, data)
 
-    def _is_superseded(self, record: Record, current: Entry | None) -> bool:
-        is_seen = self._staging.holds((record.id.dot,))
-        return record.source is Source.SNAPSHOT or is_superseded(record.id, current, is_seen=is_seen)
+    def _is_superseded(self, row_key: Key, current: Entry | None) -> bool:
+        version, source = version_of(row_key)
+        if source is Source.SNAPSHOT:
+            return True
+        return is_superseded(version, current, is_seen=self._staging.holds((version.dot,)))
 
     def _retained_until_ms(self, record: Record, current: Entry | None, now: Now) -> int:
         """Timestamps count rather than the clock, so a node whose clock is behind expires nothing early."""

@@ -21,7 +21,7 @@ from kvgossip.model.history.record import (
     Retention,
     Source,
     VersionId,
-    decode_record,
+    depth_of,
     record_key,
     records_of,
     version_of,
@@ -119,7 +119,7 @@ class Recorder:
             stopped_ms = ended_ms(version) if has_ended else stamp_ms(record.id.stamp)
             depth = max(depth, self._supersede(key, version, stopped_ms + retention.keep_ms, now))
             parents.append(Parent(version.id, version.value is not None and not has_ended))
-        record = record._replace(parents=tuple(parents), floor=floor, depth=depth + max(len(parents), 1))
+        record = Record(*record[:6], tuple(parents), floor, depth + max(len(parents), 1))
         end_ms = ended_ms(record)
         row = HeldRow(record_key(key, record.id, Source.WRITE))
         self._rows.put_record(row, record, end_ms and end_ms + retention.keep_ms, now)
@@ -137,7 +137,7 @@ class Recorder:
             if value is not None and not value.is_expired(now.wall_ms):
                 if value.expires_ms != expires_ms:
                     self._rows.expire_at(row, expires_ms, now)
-                return decode_record(row.key, value.body).depth
+                return depth_of(value.body)
         if expires_ms > now.wall_ms:
             is_purged = version.written < self._rows.purged_before(key)
             self._rows.put_record(row, version.purged() if is_purged else version, expires_ms, now)
@@ -166,7 +166,7 @@ class Recorder:
         if not best:
             return [], floor, 0
         value = self._rows.find(best).value
-        depth = 1 if value is None else decode_record(best, value.body).depth
+        depth = 1 if value is None else depth_of(value.body)
         return [Parent(version_of(best)[0], had_value=False)], floor, depth
 
     def _newest_seen(self, row_keys: Iterable[Key]) -> Key:

@@ -32,8 +32,8 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "one-version-too-many-trimmed",
         "node/history/cleanup.py",
-        "cleaning.kept_count >= retention.versions_max",
-        "cleaning.kept_count >= retention.versions_max - 1",
+        "cleaning.kept_count >= cleaning.versions_max and",
+        "cleaning.kept_count >= cleaning.versions_max - 1 and",
         "HistoryIsComplete",
     ),
     _mutant(
