@@ -3,8 +3,9 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind, milliseconds, positive_count
-from kvgossip.cli.flags.prefixed import add_key_or_prefix, chosen_key_or_prefix
-from kvgossip.cli.history.times import FORMS, since_text
+from kvgossip.cli.flags.prefixed import add_key_or_prefix
+from kvgossip.cli.history.selection import selected_keys
+from kvgossip.cli.history.times import FORMS, lacks_unit, since_text
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 
@@ -66,7 +67,7 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     since = None if arguments.history_since is None else since_text(arguments.history_since)
-    key, prefix = chosen_key_or_prefix(arguments)
+    key, prefix = selected_keys(arguments)
     changing = _given(
         {
             "--purge": arguments.purges,
@@ -82,10 +83,10 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         }
     )
     _check_flags(arguments, changing, listing, has_key=key is not None, has_prefix=prefix is not None)
-    from kvgossip.cli.client.client import Client
     from kvgossip.cli.history import policies, versions
+    from kvgossip.cli.history.client import HistoryClient
 
-    client, kind, output = Client(arguments.url), key_kind(arguments), arguments.output
+    client, kind, output = HistoryClient(arguments.url), key_kind(arguments), arguments.output
     if key is not None and changing:
         policies.purge(client, kind, key, output)
     elif prefix is not None and changing:
@@ -94,7 +95,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         policies.show(client, output, only_mv=arguments.mv)
     else:
         query = versions.Query(kind, key, prefix or "", since, arguments.only_conflicts)
-        versions.show(client, query, output, with_diff=arguments.shows_diff)
+        return versions.show(client, query, output, with_diff=arguments.shows_diff)
     return ExitCode.OK
 
 
@@ -124,6 +125,10 @@ def _check_flags(
 
 def _keep(text: str) -> str:
     """A duration or ``off``. The node checks its range. Raises ``ArgumentTypeError``."""
+    if lacks_unit(text):
+        raise argparse.ArgumentTypeError(
+            f"{text!r} needs a unit (s, m, h or d), as in 30d; off stops recording"
+        )
     if text != "off":
         milliseconds(text)
     return text

@@ -17,7 +17,7 @@ class Differ:
     """Compares versions with their parents, which it fetches if a filter has left them out of the listing."""
 
     def __init__(self, client: Client, kind: str, listed: Sequence[Version]) -> None:
-        self.short = ShortIds(listed)
+        self.short = ShortIds.of_versions(listed)
         self._client = client
         self._kind = kind
         self._known = {(version.key, version.id): version for version in listed}

@@ -1,5 +1,6 @@
 """The parts of ``kvgossip history`` for operators: listing and changing the policies, and purging a key."""
 
+from collections.abc import Sequence
 from dataclasses import asdict
 from shlex import quote
 
@@ -27,7 +28,8 @@ def show(client: Client, output: str, *, only_mv: bool) -> None:
 
 def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int | None, output: str) -> None:
     """Set the policy of a prefix. Without ``keep``, only the limit of an existing one changes."""
-    known = [policy for policy in client.call(calls.policies()) if policy.kind == kind and policy.keep_ms]
+    before = client.call(calls.policies())
+    known = [policy for policy in before if policy.kind == kind and policy.keep_ms]
     if keep is None:
         keep = next((_keep_text(policy) for policy in known if policy.prefix == prefix), None)
     if keep is None:
@@ -45,23 +47,33 @@ def change(client: Client, kind: str, prefix: str, keep: str | None, limit: int 
         print(f"history is off for {keys}; existing versions expire as scheduled")
     else:
         print(f"there was no policy for {keys}, so nothing was changed")
+    old = _covering(before, kind, prefix)
+    if old is not None and policy is not None and policy.keep_ms < old.keep_ms:
+        note(
+            f"the retention period of these keys was shortened from {_keep_text(old)} to {_keep_text(policy)}"
+        )
     longer = [quote(one.prefix) for one in known if one.prefix != prefix and one.prefix.startswith(prefix)]
     if longer:
         note(f"longer prefixes keep their own policies: {', '.join(longer)}")
 
 
 def purge(client: Client, kind: str, key: str, output: str) -> None:
+    """Purge a key even if this node has no versions of it, because other nodes may have some."""
+    is_unknown = _is_unknown(client, kind, key)
+    if is_unknown:
+        hint = other_kind_hint(client, kind, key, is_prefix=False) or "; check the name"
+        note(f"this node has no versions of {quote(key)}{hint}")
     client.call(calls.purge(kind, raw(key)))
     if output == "json":
         print_json({"kind": kind, "key": key, "purged": True})
+    elif is_unknown:
+        print(f"if other nodes have versions of {escape(key)}, their values will be purged")
     else:
         print(f"purged the values in the history of {escape(key)}")
     note(
         "the current value is unchanged. Old backups keep the bytes, and so does each node's disk until its"
         " next compaction (`kvgossip compact`)"
     )
-    if _is_unknown(client, kind, key):
-        note(f"this node has no versions of {quote(key)}; check the name, and whether it needs --mv")
 
 
 def described_keys(kind: str, prefix: str) -> str:
@@ -74,6 +86,29 @@ def how_to_switch_on(kind: str, prefix: str) -> str:
     if kind == "mv":
         return f"to switch it on, run `kvgossip history --mv --keep 30d --prefix {quote(prefix)}`"
     return f"to switch it on, run `kvgossip history --keep 30d --prefix {quote(prefix)}`"
+
+
+def is_recorded(known: Sequence[HistoryPolicy], kind: str, name: str, *, is_prefix: bool) -> bool:
+    """True if history is on for the key, or for some of the keys with the prefix."""
+    has_longer = any(one.kind == kind and one.keep_ms and one.prefix.startswith(name) for one in known)
+    return (is_prefix and has_longer) or _covering(known, kind, name) is not None
+
+
+def other_kind_hint(client: Client, kind: str, name: str, *, is_prefix: bool) -> str:
+    """A clause to append to a message if only the other type of key has a policy. Otherwise it is empty."""
+    known = client.call(calls.policies())
+    recorded = [one for one in ("kv", "mv") if is_recorded(known, one, name, is_prefix=is_prefix)]
+    if not recorded or kind in recorded:
+        return ""
+    keys, remedy = ("multi-value", "add") if kind == "kv" else ("last-write-wins", "leave out")
+    return f"; only {keys} keys have a history policy there, so {remedy} --mv if you mean those"
+
+
+def _covering(known: Sequence[HistoryPolicy], kind: str, name: str) -> HistoryPolicy | None:
+    """The policy with the longest prefix of ``name``, unless it is an exemption."""
+    matching = [one for one in known if one.kind == kind and name.startswith(one.prefix)]
+    longest = max(matching, key=lambda one: len(one.prefix), default=None)
+    return longest if longest is not None and longest.keep_ms else None
 
 
 def _is_unknown(client: Client, kind: str, key: str) -> bool:

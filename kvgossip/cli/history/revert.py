@@ -5,12 +5,14 @@ import sys
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind
-from kvgossip.cli.flags.prefixed import add_key_or_prefix, chosen_key_or_prefix, explain_pattern
+from kvgossip.cli.flags.prefixed import add_key_or_prefix, explain_pattern
+from kvgossip.cli.history.selection import selected_keys
 from kvgossip.cli.history.times import FORMS, to_text
 from kvgossip.cli.keys.writing import add_ttl
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import confirm, escape
 from kvgossip.cli.terminal.plural import counted
+from kvgossip.service.history.version_names import is_version
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
@@ -50,21 +52,31 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     to = to_text(arguments.revert_to)
-    key, prefix = chosen_key_or_prefix(arguments)
+    key, prefix = selected_keys(arguments)
     if key is None and prefix is None:
         arguments.parser.error("specify a KEY or --prefix PREFIX")
     if prefix is not None and arguments.ttl is not None:
         arguments.parser.error("--ttl applies to one version of a single key, not to a prefix")
-    from kvgossip.cli.client.client import Client, raw
+    from kvgossip.cli.client.client import raw
+    from kvgossip.cli.history.client import HistoryClient
+    from kvgossip.cli.history.policies import other_kind_hint
     from kvgossip.cli.history.revert_report import print_report
     from kvgossip.client.history import calls
 
-    client, kind, is_dry = Client(arguments.url), key_kind(arguments), arguments.dry_run
-    if key is not None:
-        result = client.call(calls.revert(kind, raw(key), to, arguments.ttl, dry_run=is_dry))
-    else:
-        assert prefix is not None
-        result = _confirm_and_revert(client, arguments, prefix, to)
+    client, kind, is_dry = HistoryClient(arguments.url), key_kind(arguments), arguments.dry_run
+    try:
+        if key is not None:
+            result = client.call(calls.revert(kind, raw(key), to, arguments.ttl, dry_run=is_dry))
+        else:
+            assert prefix is not None
+            result = _confirm_and_revert(client, arguments, prefix, to)
+    except CommandError as error:
+        if error.code not in (ExitCode.NOT_FOUND, ExitCode.CONFLICT):
+            raise
+        hint = other_kind_hint(client, kind, key or prefix or "", is_prefix=key is None)
+        if error.code is ExitCode.NOT_FOUND and not is_version(to):
+            hint = f"; for the keys that start with this name, use --prefix{hint}"
+        raise CommandError(f"{error}{hint}", error.code) from None
     print_report(result, arguments.output, is_dry=is_dry, is_single=key is not None)
     if prefix is not None and not result.keys:
         explain_pattern(prefix)
@@ -76,7 +88,7 @@ def _confirm_and_revert(
 ) -> "Reverted":
     """After a question, the revert goes to the time of its preview, however long the answer took."""
     from kvgossip.cli.history.policies import described_keys
-    from kvgossip.cli.history.revert_report import print_preview
+    from kvgossip.cli.history.revert_report import print_preview, warn_of_unconfirmed
 
     kind = key_kind(arguments)
     if sys.stdin.isatty() and not (arguments.yes or arguments.dry_run):
@@ -87,7 +99,9 @@ def _confirm_and_revert(
         if not confirm(f"revert {escape(described_keys(kind, prefix))}?"):
             raise CommandError("nothing was reverted")
         assert preview.to is not None
-        to = preview.to
+        result = _revert_prefix(client, kind, prefix, preview.to, is_dry=False)
+        warn_of_unconfirmed(preview, result)
+        return result
     return _revert_prefix(client, kind, prefix, to, is_dry=arguments.dry_run)
 
 

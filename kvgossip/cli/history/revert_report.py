@@ -5,15 +5,16 @@ from collections import Counter
 from collections.abc import Sequence
 from shlex import quote
 
+from kvgossip.cli.history.table import ShortIds
 from kvgossip.cli.history.times import shown_time
 from kvgossip.cli.terminal.output import escape, note, print_json, print_rows, table_lines
 from kvgossip.cli.terminal.plural import counted
 from kvgossip.client.history.results import Reverted, RevertedKey
 
 PREVIEW_KEYS_MAX = 20
-_HEADER = ("ACTION", "KEY", "")
+_HEADER = ("ACTION", "KEY", "VERSION", "REASON")
 _REASONS = {
-    "expired": "its value of that time has expired since",
+    "expired": "its value of that time has expired since; restore that version with --ttl",
     "not-reached": "its history does not reach that time",
     "incremented": "it was incremented since, which is not recorded",
     "purged": "its value of that time was purged",
@@ -31,20 +32,32 @@ def print_report(result: Reverted, output: str, *, is_dry: bool, is_single: bool
         sys.stdout.flush()
         print(summary, file=sys.stderr)
     else:
-        listed = [one for one in result.keys if one.action in _REASONS or (is_dry and not is_single)]
+        shows_all = is_dry and result.to is not None
+        listed = [
+            one for one in result.keys if one.action in _REASONS or (shows_all and one.action != "unchanged")
+        ]
         if listed:
-            print_rows(output, _HEADER, _rows(listed))
+            print_rows(output, *_table(listed))
         print(summary)
     _warn(result)
 
 
 def print_preview(result: Reverted) -> None:
     """Show what a revert would do before the question. It goes to stderr, so stdout has only the result."""
-    lines = table_lines(_HEADER, _rows(result.keys[:PREVIEW_KEYS_MAX]), None)
+    lines = table_lines(*_table(result.keys[:PREVIEW_KEYS_MAX]), None)
     if len(result.keys) > PREVIEW_KEYS_MAX:
         lines.append(f"and {len(result.keys) - PREVIEW_KEYS_MAX:,} more; --dry-run lists them all")
     print(*lines, _summary(result, is_dry=True, is_single=False), sep="\n", file=sys.stderr)
     _warn(result)
+
+
+def warn_of_unconfirmed(preview: Reverted, result: Reverted) -> None:
+    """Name the keys that the revert wrote although its preview did not say so."""
+    confirmed = {(one.key, one.action) for one in preview.written}
+    for one in result.written:
+        if (one.key, one.action) not in confirmed:
+            verb = "restored" if one.action == "restore" else "deleted"
+            note(f"also {verb} {quote(one.key)}, which was not in the preview")
 
 
 def exact_time(result: Reverted) -> str | None:
@@ -52,9 +65,21 @@ def exact_time(result: Reverted) -> str | None:
     return None if result.to is None else result.to.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def _rows(keys: Sequence[RevertedKey]) -> list[tuple[str, str, str]]:
+def _table(keys: Sequence[RevertedKey]) -> tuple[Sequence[str], list[Sequence[str]]]:
+    """The header and the rows. The last column is left out if no key has a reason."""
     words = dict.fromkeys(_REASONS, "failed") | {"expired": "skipped"}
-    return [(words.get(one.action, one.action), one.key, _REASONS.get(one.action, "")) for one in keys]
+    short = ShortIds(version for one in keys for version in one.versions)
+    rows = [
+        (
+            words.get(one.action, one.action),
+            one.key,
+            ", ".join(map(short, one.versions)) or "-",
+            _REASONS.get(one.action, ""),
+        )
+        for one in keys
+    ]
+    end = None if any(one.action in _REASONS for one in keys) else -1
+    return _HEADER[:end], [row[:end] for row in rows]
 
 
 def _summary(result: Reverted, *, is_dry: bool, is_single: bool) -> str:

@@ -1,4 +1,8 @@
-"""The table of versions that ``kvgossip history`` prints."""
+"""The table of versions that ``kvgossip history`` prints.
+
+To fit a terminal, the table first shortens the values, then uses one word for each state, and finally puts
+the key and the value of each version on a second line. Keys, accounts and node names are never cut.
+"""
 
 import sys
 from collections.abc import Iterable, Sequence
@@ -6,11 +10,14 @@ from time import time
 
 from kvgossip.cli.history.times import shown_time
 from kvgossip.cli.history.values import description, text_of
-from kvgossip.cli.terminal.output import LAST_WIDTH_MIN, escape, print_rows, table_lines, terminal_width
+from kvgossip.cli.terminal.output import escape, print_rows, table_lines, terminal_width
 from kvgossip.client.history.results import Version
 
 WRITER_CHARS_MIN = 4
-CHANGE_CHARS_MIN = 24
+COUNTER_CHARS_MIN = 6
+"""Enough that a shortened version is very unlikely to match another one that a filter has left out."""
+CHANGE_CHARS_MIN = 12
+CHANGE_CHARS_PREFERRED = 24
 CHANGE_CHARS_MAX = 60
 _STATES = {
     "current": "current",
@@ -21,40 +28,69 @@ _STATES = {
 
 
 class ShortIds:
-    """Shortens version IDs to ``31c9…-88``, with as many digits as it takes to tell their writers apart."""
+    """Shortens version IDs to ``31c9…-88`` or ``31c9…-…203011``, with enough digits to tell them apart."""
 
-    def __init__(self, versions: Iterable[Version]) -> None:
-        ids = (one for version in versions for one in (version.id, version.lost_to, *version.parents) if one)
-        writers = {one.partition("-")[0] for one in ids}
-        self._length = WRITER_CHARS_MIN
-        while len({writer[: self._length] for writer in writers}) < len(writers):
-            self._length += 1
+    def __init__(self, ids: Iterable[str]) -> None:
+        dots = {one.partition("-")[::2] for one in ids}
+        writers = {writer for writer, _ in dots}
+        self._writer_chars, self._counter_chars = WRITER_CHARS_MIN, COUNTER_CHARS_MIN
+        while len({writer[: self._writer_chars] for writer in writers}) < len(writers):
+            self._writer_chars += 1
+        while len({(writer, counter[-self._counter_chars :]) for writer, counter in dots}) < len(dots):
+            self._counter_chars += 1
+
+    @classmethod
+    def of_versions(cls, versions: Iterable[Version]) -> "ShortIds":
+        return cls(
+            one for version in versions for one in (version.id, version.lost_to, *version.parents) if one
+        )
 
     def __call__(self, version_id: str) -> str:
         writer, _, counter = version_id.partition("-")
-        return (
-            version_id if len(writer) <= self._length else f"{writer[: self._length]}{_ellipsis()}-{counter}"
-        )
+        if len(writer) > self._writer_chars:
+            writer = writer[: self._writer_chars] + _ellipsis()
+        if len(counter) > self._counter_chars + len(_ellipsis()):
+            counter = _ellipsis() + counter[-self._counter_chars :]
+        return f"{writer}-{counter}"
 
 
 def print_table(versions: Sequence[Version], *, has_keys: bool) -> list[Version]:
     """Print one row for each version. Returns those whose text had to be shortened."""
-    short = ShortIds(versions)
-    header = ["TIME (UTC)", "ACCOUNT", "NODE", *["KEY"] * has_keys, "CHANGE", "VERSION", ""]
-    rows = [[*_leading_cells(one, has_keys=has_keys), "", short(one.id), remarks(one)] for one in versions]
-    width = terminal_width()
-    room = (width or sys.maxsize) - sum(_widths(header, rows)) + len("CHANGE  ")
-    room, shortened = min(max(room, CHANGE_CHARS_MIN), CHANGE_CHARS_MAX), []
-    for version, row in zip(versions, rows, strict=True):
-        row[-3] = _change(version, room + 1)
-        if len(row[-3]) > room and text_of(version) is not None:
-            row[-3] = row[-3][: room - len(_ellipsis())] + _ellipsis()
-            shortened.append(version)
-    # A narrow terminal would get a block of lines for each row, and a long history is unreadable that way.
-    before_remarks = sum(_widths(header, rows)[:-1])
-    can_fold = width is not None and width - before_remarks >= LAST_WIDTH_MIN
-    print(*table_lines(header, rows, width if can_fold else None), sep="\n")
-    return shortened
+    short, width = ShortIds.of_versions(versions), terminal_width() or sys.maxsize
+    header = ["TIME (UTC)", "ACCOUNT", "NODE", *["KEY"] * has_keys, "VERSION", "STATE"]
+    for is_brief, change_chars in ((False, CHANGE_CHARS_PREFERRED), (True, CHANGE_CHARS_MIN)):
+        rows = [
+            [*_leading_cells(one, has_keys=has_keys), short(one.id), remarks(one, is_brief=is_brief)]
+            for one in versions
+        ]
+        room = width - sum(_widths(header, rows))
+        if max(len("CHANGE"), *(len(_cut_change(one, change_chars)) for one in versions)) <= room:
+            rooms = [min(room, CHANGE_CHARS_MAX)] * len(versions)
+            for row, version in zip(rows, versions, strict=True):
+                row.insert(-2, _cut_change(version, rooms[0]))
+            header.insert(-2, "CHANGE")
+            print(*table_lines(header, rows, None), sep="\n")
+            break
+    else:
+        rooms = _print_on_two_lines(versions, short, width, has_keys=has_keys)
+    return [one for one, room in zip(versions, rooms, strict=True) if _is_cut(one, room)]
+
+
+def _print_on_two_lines(
+    versions: Sequence[Version], short: ShortIds, width: int, *, has_keys: bool
+) -> list[int]:
+    """Returns how many characters each value was given."""
+    rows = [
+        [*_leading_cells(one, has_keys=False), short(one.id), remarks(one, is_brief=True)] for one in versions
+    ]
+    header, *lines = table_lines(["TIME (UTC)", "ACCOUNT", "NODE", "VERSION", "STATE"], rows, None)
+    print(header, "  KEY  CHANGE" if has_keys else "  CHANGE", sep="\n")
+    rooms = []
+    for version, line in zip(versions, lines, strict=True):
+        start = f"  {escape(version.key)}  " if has_keys else "  "
+        rooms.append(min(max(width - len(start), CHANGE_CHARS_MIN), CHANGE_CHARS_MAX))
+        print(line, start + _cut_change(version, rooms[-1]), sep="\n")
+    return rooms
 
 
 def print_plain(version: Version, *, has_keys: bool) -> None:
@@ -74,15 +110,19 @@ def heading(version: Version, short: ShortIds) -> str:
     return escape(f"{version.key} {short(version.id)}, {shown_time(version.time_ms)} UTC, {author}{state}")
 
 
-def remarks(version: Version) -> str:
-    is_expired = version.state == "current" and 0 < (version.expires_ms or 0) <= time() * 1_000
-    state = "expired" if is_expired else _STATES.get(version.state, version.state)
-    return ", ".join(filter(None, [state, "incremented or touched" * (version.source == "snapshot")]))
+def remarks(version: Version, *, is_brief: bool = False) -> str:
+    state = _STATES.get(version.state, version.state)
+    if version.state == "current" and 0 < (version.expires_ms or 0) <= time() * 1_000:
+        state = "expired"
+    elif state and is_brief:
+        state = version.state
+    snapshot = "snapshot" if is_brief else "incremented or touched"
+    return ", ".join(filter(None, [state, snapshot * (version.source == "snapshot")]))
 
 
 def _widths(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[int]:
     """The width of each column, with the gap after it."""
-    return [max(map(len, column)) + 2 for column in zip(header, *rows, strict=True)]
+    return [max(len(escape(cell)) for cell in column) + 2 for column in zip(header, *rows, strict=True)]
 
 
 def _leading_cells(version: Version, *, has_keys: bool) -> list[str]:
@@ -91,6 +131,16 @@ def _leading_cells(version: Version, *, has_keys: bool) -> list[str]:
 
 def _author(version: Version) -> tuple[str, str]:
     return (version.account or "anonymous", version.node) if version.node else ("unknown", "unknown")
+
+
+def _is_cut(version: Version, room: int) -> bool:
+    return text_of(version) is not None and len(_change(version, room + 1)) > room
+
+
+def _cut_change(version: Version, room: int) -> str:
+    """Only text is cut to ``room`` characters. The description of another value stays whole."""
+    change = _change(version, room + 1)
+    return change[: room - len(_ellipsis())] + _ellipsis() if _is_cut(version, room) else change
 
 
 def _change(version: Version, chars_max: int) -> str:

@@ -5,10 +5,12 @@ from time import gmtime, strftime
 
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.service.history.times import parse_time_ms
+from kvgossip.service.history.version_names import EXAMPLE, is_version
 
 _SHOWN = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(:\d\d)?(\.\d+)?(?: ?UTC)?", re.ASCII)
 _DATE = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
-_VERSION = re.compile(r"[0-9a-f]+(…|\.\.\.)?-[0-9]+")
+_NUMBER = re.compile(r"\d+(\.\d+)?", re.ASCII)
+_EXAMPLES = "10m for ten minutes ago, '2026-12-26 10:04:11' in UTC, or 2026-12-26T11:04:11+01:00"
 FORMS = "a duration ago such as 10m, an RFC 3339 time, or a time from the table, which is in UTC"
 
 
@@ -18,7 +20,7 @@ def shown_time(time_ms: int) -> str:
 
 def since_text(text: str) -> str:
     """The argument of ``--since`` as a node reads it. Raises ``CommandError``."""
-    return _with_zone(text, ".000", "a time")
+    return _with_zone(text, ".000", "a time", _EXAMPLES)
 
 
 def to_text(text: str) -> str:
@@ -26,10 +28,20 @@ def to_text(text: str) -> str:
 
     A time from the table stands for the end of that second, so that it includes the version of its row.
     """
-    return text if _VERSION.fullmatch(text) else _with_zone(text, ".999", "a version or a time")
+    if is_version(text):
+        return text
+    examples = f"a version from `kvgossip history KEY` such as {EXAMPLE}, {_EXAMPLES}"
+    return _with_zone(text, ".999", "a version or a time", examples)
 
 
-def _with_zone(text: str, fraction: str, expected: str) -> str:
+def lacks_unit(text: str) -> bool:
+    """True for a bare number, which a node would take as seconds although days may be meant."""
+    return _NUMBER.fullmatch(text) is not None
+
+
+def _with_zone(text: str, fraction: str, expected: str, examples: str) -> str:
+    if lacks_unit(text):
+        raise CommandError(f"{text!r} needs a unit (s, m, h or d); write {examples}", ExitCode.USAGE)
     if _DATE.fullmatch(text):
         raise CommandError(f"add the time of day, in quotes, as in '{text} 10:04:11'", ExitCode.USAGE)
     shown = _SHOWN.fullmatch(text.strip())
@@ -38,6 +50,5 @@ def _with_zone(text: str, fraction: str, expected: str) -> str:
         seconds = f"{shown[3]}{shown[4] or fraction}" if shown[3] else ":00"
         zoned = f"{shown[1]}T{shown[2]}{seconds}Z"
     if parse_time_ms(zoned, 0) is None:
-        examples = "10m for ten minutes ago, '2026-12-26 10:04:11' in UTC, or 2026-12-26T11:04:11+01:00"
         raise CommandError(f"{text!r} is not {expected}; write {examples}", ExitCode.USAGE)
     return zoned

@@ -11,9 +11,10 @@ from typing import NamedTuple
 from kvgossip.cli.client.client import Client, raw
 from kvgossip.cli.flags.prefixed import explain_pattern
 from kvgossip.cli.history.diffs import Differ
-from kvgossip.cli.history.policies import described_keys, how_to_switch_on
+from kvgossip.cli.history.policies import described_keys, how_to_switch_on, is_recorded, other_kind_hint
 from kvgossip.cli.history.table import ShortIds, heading, print_plain, print_table
 from kvgossip.cli.history.values import text_of, with_body
+from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import escape, note, print_array, value_json
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import Version
@@ -32,7 +33,7 @@ class Query(NamedTuple):
     only_conflicts: bool
 
 
-def show(client: Client, query: Query, output: str, *, with_diff: bool) -> None:
+def show(client: Client, query: Query, output: str, *, with_diff: bool) -> ExitCode:
     versions, is_on = _read(client, query)
     differ = Differ(client, query.kind, versions) if with_diff else None
     whole = (with_body(client, query.kind, version) for version in versions)
@@ -47,8 +48,14 @@ def show(client: Client, query: Query, output: str, *, with_diff: bool) -> None:
             print_plain(version, has_keys=query.key is None)
     elif versions:
         _print_table(client, query, versions)
-    if not is_on or not versions:
+    is_missing = query.key is not None and not versions
+    if is_missing and (query.since or query.only_conflicts):
+        is_missing = not _read(client, query._replace(since=None, only_conflicts=False))[0]
+    if is_missing:
+        _explain_missing(client, query, is_on=is_on)
+    elif not is_on or not versions:
         _explain(client, query, is_on=is_on, is_empty=not versions)
+    return ExitCode.NOT_FOUND if is_missing else ExitCode.OK
 
 
 def _read(client: Client, query: Query) -> tuple[list[Version], bool]:
@@ -67,7 +74,7 @@ def _print_table(client: Client, query: Query, versions: Sequence[Version]) -> N
     """With ``--conflicts``, the text of a losing value that does not fit in its row follows the table."""
     shown = [with_body(client, query.kind, one) if one.size <= PREVIEW_BYTES_MAX else one for one in versions]
     shortened = {version.id for version in print_table(shown, has_keys=query.key is None)}
-    short = ShortIds(versions)
+    short = ShortIds.of_versions(versions)
     for version in shown if query.only_conflicts else ():
         if version.id in shortened or calls.is_missing_body(version):
             text = text_of(with_body(client, query.kind, version))
@@ -108,19 +115,25 @@ def _document(version: Version, differ: Differ | None) -> dict[str, object]:
     )
 
 
+def _explain_missing(client: Client, query: Query, *, is_on: bool) -> None:
+    """Say that a key has no versions at all, and what the user may have meant."""
+    assert query.key is not None
+    note(f"there are no versions of the key {quote(query.key)}; for the keys under it, use --prefix")
+    if not is_on:
+        _explain(client, query, is_on=False, is_empty=True)
+
+
 def _explain(client: Client, query: Query, *, is_on: bool, is_empty: bool) -> None:
     """Say why a listing is empty, or that it will not grow because history is off."""
     kind, key, prefix = query.kind, query.key, query.prefix
     if key is None and is_empty and explain_pattern(prefix):
         return
     subject, name = (described_keys(kind, prefix), prefix) if key is None else (quote(key), key)
+    if not is_on and key is None:
+        is_on = is_recorded(client.call(calls.policies()), kind, prefix, is_prefix=True)
     if not is_on:
-        policies = [one for one in client.call(calls.policies()) if one.kind == kind and one.keep_ms]
-        is_on = key is None and any(policy.prefix.startswith(prefix) for policy in policies)
-    if not is_on:
-        note(f"history is off for {subject}; {how_to_switch_on(kind, name)}")
-    elif is_empty and key is not None and key.endswith("/"):
-        note(f"there are no versions of the key {subject}; for the keys under it, use --prefix")
+        hint = other_kind_hint(client, kind, name, is_prefix=key is None)
+        note(f"history is off for {subject}; {how_to_switch_on(kind, name)}{hint}")
     elif is_empty:
         subject = subject.replace("all ", "any ", 1) if key is None and not prefix else subject
         found = "lost writes" if query.only_conflicts else "versions"

@@ -88,7 +88,8 @@ class History:
         """Revert a key to a version, given as a ``Version`` or its ID, or to its state at a time.
 
         The old value is written again, with its content type and expiry time. The node first synchronizes
-        with the other members, which may add ten seconds to the client's ``timeout``.
+        with the other members, which may add ten seconds to the client's ``timeout``. Raises
+        ``Refused`` if the key has no version at all.
 
         Args:
             ttl: A new TTL for the version. One that has expired since needs it, or ``Conflict`` is raised.

@@ -25,7 +25,8 @@ from kvgossip.service.errors import OperationError, Reason, partly_applied
 from kvgossip.service.history.revert_plan import Action, Step, end_of, last_change, plan_time, plan_version
 from kvgossip.service.history.synchronizing import synchronize
 from kvgossip.service.history.times import FORMS, format_time, parse_time_ms
-from kvgossip.service.history.versions import PAGE_S, RecordedKeys, find_version, is_version, read_history
+from kvgossip.service.history.version_names import EXAMPLE, is_version
+from kvgossip.service.history.versions import PAGE_S, RecordedKeys, find_version, read_history
 
 PAGE_KEYS_MAX = 1_000
 KEYS_TOGETHER = 64
@@ -55,11 +56,13 @@ class Reverted:
 async def revert_key(caller: Caller, key: Key, to: str, *, ttl: str | None, is_dry: bool) -> Reverted:
     """``to`` is a version or a time. Raises ``KvGossipError``."""
     caller.permit.demand_key(Act.WRITE, key)
-    result = Reverted(None if is_version(to) else _parse_time(caller, to, "a version, "))
+    result = Reverted(None if is_version(to) else _parse_time(caller, to, f"a version such as {EXAMPLE}, "))
     if result.to_ms is not None and ttl is not None:
         raise OperationError(Reason.BAD_PARAMETER, "ttl applies only when a version is restored, not a time")
     result.unsynchronized = await synchronize(caller)
     history = await read_history(caller, key)
+    if history.reader.view.entry is None and not history.versions:
+        raise OperationError(Reason.UNKNOWN_VERSION, "this key has no version, so there is nothing to revert")
     if result.to_ms is None:
         step = plan_version(caller, history, find_version(history.versions, to), ttl)
     else:
@@ -127,8 +130,8 @@ def _check_reach(caller: Caller, prefix: Key, at_ms: int) -> bool:
     if at_ms < earliest_ms:
         raise OperationError(
             Reason.NO_HISTORY,
-            f"the history of these keys begins after {format_time(at_ms)}; the earliest allowed time is"
-            f" {format_time(earliest_ms)}",
+            f"cannot revert to {format_time(at_ms)}, because history was switched on later; the earliest"
+            f" allowed time is {format_time(earliest_ms)}",
         )
     return not all(policy.is_complete(at_ms, caller.wall_ms()) for policy in policies)
 

@@ -65,8 +65,8 @@ def plan_version(caller: Caller, history: KeyHistory, version: Version, ttl: str
     if values and values[0].is_expired(wall_ms):
         raise OperationError(
             Reason.VERSION_EXPIRED,
-            f"version {record.id.dot} expired at {format_time(values[0].expires_ms)}; to restore it all the"
-            " same, give it a new TTL",
+            f"version {record.id.dot} expired at {format_time(values[0].expires_ms)}; to restore it anyway,"
+            " give it a new TTL",
         )
     return _replace(view, values, [record.id.dot], NO_CONDITION)
 

@@ -1,7 +1,6 @@
 """Reads the versions of a key, or of the keys with a prefix, from this node alone."""
 
 import asyncio
-import re
 from collections.abc import Sequence
 from time import monotonic
 from typing import NamedTuple
@@ -17,12 +16,11 @@ from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.history.policies import find_policy
 from kvgossip.service.history.times import FORMS, parse_time_ms
+from kvgossip.service.history.version_names import EXAMPLE, is_version, names_dot
 from kvgossip.service.ranges import decode_cursor, encode_cursor
 
 PAGE_S = 0.5
 """A page ends with the key that it is reading after this time."""
-_VERSION = re.compile(r"([0-9a-f]{4,16})(?:…|\.\.\.)?-([1-9][0-9]{0,19})")
-"""A dot, whose writer ID may be cut short as in the table of ``kvgossip history``."""
 
 
 class KeyHistory(NamedTuple):
@@ -105,20 +103,13 @@ async def read_page(
     return found, None
 
 
-def is_version(text: str) -> bool:
-    return _VERSION.fullmatch(text) is not None
-
-
 def find_version(versions: Sequence[Version], text: str) -> Version:
     """Raises ``OperationError`` unless ``text`` names exactly one of them."""
-    named = _VERSION.fullmatch(text)
-    if named is None:
-        raise OperationError(Reason.BAD_PARAMETER, "a version has the form 31c9f0a2b7d84e15-88, or 31c9-88")
-    found = [
-        one
-        for one in versions
-        if one.record.id.dot.counter == int(named[2]) and str(one.record.id.dot).startswith(named[1])
-    ]
+    if not is_version(text):
+        raise OperationError(
+            Reason.BAD_PARAMETER, f"a version has the form 31c9f0a2b7d84e15-88, or {EXAMPLE}"
+        )
+    found = [one for one in versions if names_dot(text, str(one.record.id.dot))]
     if len(found) > 1:
         candidates = " or ".join(str(one.record.id.dot) for one in found[:4])
         raise OperationError(Reason.BAD_PARAMETER, f"{text} is ambiguous; write {candidates}")

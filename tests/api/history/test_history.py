@@ -191,6 +191,10 @@ def test_a_time_before_the_policy_is_refused_with_the_earliest_one(served, prefi
     assert post(served, f"kv?prefix={prefix}&to={earliest}").status == 200
 
 
+def test_a_key_without_a_row_or_a_version_cannot_be_reverted(served, prefix):
+    assert post(served, f"kv/{prefix}a?to={mark(served)}").problem == "unknown-version"
+
+
 def test_an_expired_version_is_skipped_and_needs_a_ttl(served, prefix, monkeypatch):
     dot = served.put(f"/v1/kv/{prefix}a?ttl=1m", b"1").headers["kv-dot"]
     to = mark(served)

@@ -11,9 +11,12 @@ from kvgossip.cli.history import table
 from kvgossip.cli.history.table import ShortIds, print_table
 from kvgossip.cli.history.times import since_text, to_text
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.client.history.results import VersionState
 from kvgossip.errors import EncodingError
 from kvgossip.node.history.recorder import Recorder
+from kvgossip.service.history.version_names import names_dot
 from tests.cli.history.conftest import Run
+from tests.cli.terminal import on_terminal
 from tests.client.moments import moment
 
 
@@ -30,7 +33,11 @@ def test_a_prefix_is_listed_newest_first_with_values_that_cannot_steer_a_termina
     kv.delete("c/1")
     code, out, err = run("history", "--prefix", "c/")
     header, *rows = cells(out)
-    assert (code, err, header) == (0, "", ["TIME (UTC)", "ACCOUNT", "NODE", "KEY", "CHANGE", "VERSION"])
+    assert (code, err, header) == (
+        0,
+        "",
+        ["TIME (UTC)", "ACCOUNT", "NODE", "KEY", "CHANGE", "VERSION", "STATE"],
+    )
     assert [[*row[3:5], *row[6:]] for row in rows] == [
         ["c/1", "(deleted)", "current"],
         ["c/0", '"(deleted)"', "current"],
@@ -66,21 +73,54 @@ def test_writers_that_begin_alike_get_longer_versions(capfd: pytest.CaptureFixtu
         return Version("k", dot, "0.0", "unknown", "write", "n1", "ada", (), body=b"")
 
     one, other = version("31c9f0a2b7d84e15-88"), version("31c9f1a2b7d84e15-88")
-    assert ShortIds([one])(one.id) == "31c9…-88"
+    assert ShortIds([one.id])(one.id) == "31c9…-88"
     print_table([one, other], has_keys=False)
     assert cells(capfd.readouterr().out)[2] == [
         *("1970-01-01 00:00:00", "ada", "n1", '""', "31c9f1…-88", "unknown if replaced or lost")
     ]
 
 
-@pytest.mark.parametrize("width", [60, 200])
-def test_a_version_has_one_line_also_on_a_narrow_terminal(
-    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch, width: int
+def test_each_shortened_version_names_only_its_own_dot() -> None:
+    counters = ("88", "203011", "1885683011451203011", "1885683011459203011", "1885683011451000012")
+    dots = [f"1cd7f0a2b7d84e15-{counter}" for counter in counters]
+    assert ShortIds(dots[2:3])(dots[2]) == "1cd7…-…203011"
+    for dot in dots:
+        name = ShortIds(dots)(dot)
+        for text in (name, name.replace("…", "...")):
+            assert [one for one in dots if names_dot(to_text(text), one)] == [dot]
+
+
+@pytest.mark.parametrize(
+    ("width", "has_keys", "line_count"), [(80, False, 4), (80, True, 8), (120, False, 4), (120, True, 4)]
+)
+def test_the_table_fits_the_terminal(
+    capfd: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    width: int,
+    has_keys: bool,
+    line_count: int,
 ) -> None:
     monkeypatch.setattr(table, "terminal_width", lambda: width)
-    kv.set("c/a", "x" * 100)
-    _, row = cells(run("history", "c/a")[1])
-    assert len(row[3]) == (table.CHANGE_CHARS_MIN if width == 60 else table.CHANGE_CHARS_MAX)
+    states: tuple[VersionState, ...] = ("current", "lost", "unknown")
+    versions = [
+        Version(
+            "config/db/host",
+            f"1cd7f0a2b7d84e15-188568301145120301{index}",
+            "0.0",
+            state,
+            "write",
+            "alpha",
+            None,
+            (),
+            body=b"x" * 100,
+        )
+        for index, state in enumerate(states)
+    ]
+    assert print_table(versions, has_keys=has_keys) == versions
+    out = capfd.readouterr().out
+    assert (len(out.splitlines()), max(map(len, out.splitlines())) <= width) == (line_count, True)
+    assert all(text in out for text in ("STATE", "1cd7…-…203011", "lost", "x" * 11))
+    assert ("config/db/host" in out) == has_keys
 
 
 def test_a_diff_is_against_the_parent_even_if_that_is_filtered_out(kv: Client, run: Run) -> None:
@@ -123,13 +163,9 @@ def test_policies_are_set_and_listed(kv: Client, run: Run) -> None:
 @pytest.mark.parametrize(
     ("argv", "reason"),
     [
-        (
-            ["other"],
-            "history is off for other; to switch it on, run `kvgossip history --keep 30d --prefix other`",
-        ),
+        (["--prefix", "d/"], "to switch it on, run `kvgossip history --keep 30d --prefix d/`"),
         (["--mv", "--prefix", "c/"], "history is off for the multi-value keys under c/"),
         (["--prefix", "c"], "there are no versions of the keys under c"),
-        (["c/"], "use --prefix"),
         (["--conflicts"], "there are no lost writes of any keys"),
     ],
 )
@@ -137,6 +173,45 @@ def test_an_empty_listing_says_why(kv: Client, run: Run, argv: list[str], reason
     code, out, err = run("history", *argv)
     assert (code, out) == (ExitCode.OK, "")
     assert reason in err
+
+
+def test_a_key_without_versions_is_not_found_but_an_empty_selection_is_no_error(kv: Client, run: Run) -> None:
+    kv.set("c/a", 1)
+    for flags in ([], ["--conflicts"], ["--since", "2999-01-01T00:00Z"]):
+        assert run("history", "c/a", *flags)[0] == ExitCode.OK
+        code, out, err = run("history", "c/", *flags)
+        assert (code, out, "use --prefix" in err) == (ExitCode.NOT_FOUND, "", True)
+    code, _, err = run("history", "other")
+    assert (code, "history is off for other; to switch it on" in err) == (ExitCode.NOT_FOUND, True)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "history {}a",
+        "history --prefix {}",
+        "history --purge {}a",
+        "revert {}a --to 1s",
+        "revert --prefix {} --to 1s",
+    ],
+)
+def test_a_policy_for_the_other_type_of_key_is_mentioned(kv: Client, run: Run, words: str) -> None:
+    kv.mv.history.enable("m/", keep="1d")
+    assert "add --mv" in run(*words.format("m/").split())[2]
+    assert "leave out --mv" in run(*words.format("c/").split(), "--mv")[2]
+    assert "--mv" not in run(*words.format("other/").split())[2]
+
+
+def test_a_shortened_retention_period_is_reported_with_the_old_one(kv: Client, run: Run) -> None:
+    assert "from 30d to 1h" in run("history", "--keep", "1h", "--prefix", "c/")[2]
+    assert run("history", "--keep", "2h", "--prefix", "c/")[2] == ""
+    assert "from 2h to 1m" in run("history", "--keep", "1m", "--prefix", "c/longer/")[2]
+
+
+def test_a_purge_of_an_unknown_name_warns_first(kv: Client) -> None:
+    code, shown = on_terminal("history", "--purge", "c/pasword")
+    assert (code, b"no versions of c/pasword" in shown.splitlines()[0]) == (ExitCode.OK, True)
+    assert b"purged the values" not in shown
 
 
 def test_a_purge_says_what_it_leaves(kv: Client, run: Run) -> None:
@@ -148,7 +223,6 @@ def test_a_purge_says_what_it_leaves(kv: Client, run: Run) -> None:
     assert "no versions" not in err
     assert [row[3] for row in cells(run("history", "c/password")[1])[1:]] == ["(purged)"] * 2
     assert "hunter2" not in run("history", "c/password", "--diff")[1]
-    assert "no versions of c/pasword" in run("history", "--purge", "c/pasword")[2]
 
 
 def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -176,6 +250,17 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
         ("history --purge --prefix a", "one KEY"),
         ("history a --mv --conflicts", "siblings"),
         ("history a --since yesterday", "is not a time"),
+        ("history --keep 30 --prefix a", "needs a unit"),
+        ("history a --since 1.5", "needs a unit"),
+        ("revert a --to 30", "needs a unit"),
+        ("history --prefix", "--prefix needs a value"),
+        ("revert --to 10m --prefix", "--prefix needs a value"),
+        ("revert a --to 31-4", "such as 31c9-88"),
+        ("history --keep 9999d --prefix a", "kvgossip: --keep must be"),
+        ("history --keep 1d --versions 10001 --prefix a", "kvgossip: --versions must be"),
+        ("revert c/a --to 1s --ttl 1h", "kvgossip: --ttl applies only"),
+        ("revert c/a --to 2999-01-01T00:00Z", "kvgossip: 2999-01-01T00:00Z is in the future"),
+        ("revert --prefix c/ --to 31c9-88", "kvgossip: a version belongs to one key"),
         ("revert a", "--to"),
         ("revert a --to yesterday", "is not a version or a time"),
         ("revert --to 10m", "specify a KEY"),

@@ -30,6 +30,55 @@ def test_a_version_from_the_table_is_restored(kv: Client, run: Run, ellipsis: st
     assert (entry.value, bool(entry.expires_ms)) == ("old", True)
 
 
+def test_a_name_without_versions_is_not_found(kv: Client, run: Run) -> None:
+    kv.set("c/db/host", 1)
+    code, out, err = run("revert", "c/db", "--to", moment().isoformat())
+    assert (code, out) == (ExitCode.NOT_FOUND, "")
+    assert err.startswith("kvgossip: this key has no version")
+    assert "use --prefix" in err
+
+
+def test_refusals_are_plain_and_name_the_remedy(
+    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kv.set("c/a", 1, ttl=60)
+    code, _, err = run("revert", "c/a", "--to", "1d")
+    assert (code, err.startswith("kvgossip: cannot revert to ")) == (ExitCode.CONFLICT, True)
+    version = kv.history.versions("c/a")[0].id
+    monkeypatch.setattr(Caller, "wall_ms", lambda _: int(moment().timestamp() * 1_000) + 120_000)
+    code, _, err = run("revert", "c/a", "--to", version)
+    assert (code, err.count("expired"), "--ttl" in err) == (ExitCode.CONFLICT, 1, True)
+
+
+@pytest.mark.parametrize("keys", ["c/a", "--prefix=c/"])
+def test_a_dry_run_shows_the_version_to_restore(kv: Client, run: Run, keys: str) -> None:
+    kv.set("c/a", "old")
+    to = moment().isoformat()
+    kv.set("c/a", "new")
+    version = cells(run("history", "c/a")[1])[2][4]
+    shown = cells(run("revert", keys, "--to", to, "--dry-run")[1])
+    assert shown[:-1] == [["ACTION", "KEY", "VERSION"], ["restore", "c/a", version]]
+
+
+def test_keys_that_were_not_in_the_preview_are_named(
+    kv: Client, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def confirm(_: str) -> bool:
+        kv.batch().set("c/b", 2).set("c/new", 2).run()
+        return True
+
+    kv.batch().set("c/a", 1).set("c/b", 1).run()
+    to = moment().isoformat()
+    kv.set("c/a", 2)
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    monkeypatch.setattr(command, "confirm", confirm)
+    err = run("revert", "--prefix", "c/", "--to", to)[2]
+    assert [line for line in err.splitlines() if "also" in line] == [
+        "kvgossip: also restored c/b, which was not in the preview",
+        "kvgossip: also deleted c/new, which was not in the preview",
+    ]
+
+
 def test_the_time_of_a_row_includes_its_version(kv: Client, run: Run) -> None:
     kv.set("c/a", "first")
     code, out, _ = run("revert", "c/a", "--to", cells(run("history", "c/a")[1])[1][0])

@@ -1,0 +1,36 @@
+"""The client of ``history`` and ``revert``, which words a node's refusals in terms of their flags."""
+
+import re
+from typing import TypeVar
+
+from kvgossip.cli.client.client import Client
+from kvgossip.cli.client.reply import exit_code_of
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.client.asking.request import Call, Reply
+from kvgossip.client.errors import Refused
+
+T = TypeVar("T")
+_PARAMETER = re.compile(r"^(?=(keep|versions|since|to|ttl) (must|applies) )")
+_SELF_EXPLANATORY = ("bad-parameter", "no-history", "no-version-value", "unknown-version", "version-expired")
+"""The problems whose title would only repeat their detail, or name a part of the HTTP request."""
+
+
+class HistoryClient(Client):
+    def call(self, call: Call[T]) -> T:
+        def read(reply: Reply) -> T:
+            try:
+                return call.read(reply)
+            except Refused as error:
+                if error.problem in _SELF_EXPLANATORY or (error.problem and error.status == 400):
+                    raise _command_error(error, reply.detail) from None
+                raise
+
+        return super().call(call._replace(read=read))
+
+
+def _command_error(error: Refused, detail: str) -> CommandError:
+    message = _PARAMETER.sub("--", detail) if error.problem in _SELF_EXPLANATORY else str(error)
+    if error.problem == "version-expired":
+        message += ", as in --ttl 1h"
+    code = ExitCode.USAGE if error.status == 400 else exit_code_of(error.status)
+    return CommandError(message, code, status=error.status)
