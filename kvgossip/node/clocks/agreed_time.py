@@ -3,9 +3,10 @@
 A value that a read treats as expired comes back if the clock is set right. A value whose bytes were removed
 does not, on no node. So that goes by the clocks of most members, and not by this node's alone.
 
-* While more than half of the members can be reached, it is the median of their clocks, of which this node's
-  own may be corrected (``protocol/clock_offsets.py``). If half of them are ahead, nobody can say which are
-  wrong, so the earlier of the two in the middle counts.
+* While more than half of the members can be reached, it is the median of their clocks. If half of them are
+  ahead, nobody can say which are wrong, so the earlier of the two in the middle counts. A correction of this
+  node's own clock (``protocol/clock_offsets.py``) counts only if it sets the clock back. Otherwise a peer
+  that is ahead, and by which this node has corrected its clock, would have two votes.
 * Otherwise the last agreed time goes on by the monotonic clock. So a node that is cut off goes on removing
   what has expired, and setting its wall clock harms nothing. After a restart it goes on from what the
   directory has, which is too early by the time that the node was down.
@@ -71,7 +72,7 @@ class AgreedTime:
         if 2 * (1 + len(live)) > 1 + len(self._table.waited_for()) and self._has_met():
             offsets_ms = [self._clock.offsets.offset_ms(replica) for replica in live]
             heard_ms = [now.wall_ms + offset_ms for offset_ms in offsets_ms if offset_ms is not None]
-            own_ms = self._clock.wall_ms(now)
+            own_ms = min(self._clock.wall_ms(now), now.wall_ms)
             if heard_ms or not live:
                 return sorted((own_ms, *heard_ms))[len(heard_ms) // 2]
         return None
