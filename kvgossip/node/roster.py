@@ -108,7 +108,8 @@ class Roster:
                 role.handle_committed(staged)
 
     def stage(self) -> None:
-        """Write the records of all machines again."""
+        """Write the records of all machines again. A machine that paused after a failed commit then goes on."""
+        self.note_any_input()
         for role in self._roles:
             if role.stage is not None:
                 role.stage()
