@@ -39,10 +39,12 @@ class Policy(NamedTuple):
 
     def is_complete(self, at_ms: int, wall_ms: int) -> bool:
         """True if no version that was current at ``at_ms`` can have expired from the history."""
-        keep_ms = self.retention.keep_ms
-        if at_ms < self.extended_ms:
-            keep_ms = min(keep_ms, self.shorter_ms)
-        return at_ms >= max(self.since_ms, wall_ms - keep_ms)
+        return at_ms >= self.complete_since_ms(wall_ms)
+
+    def complete_since_ms(self, wall_ms: int) -> int:
+        """Earlier versions may have no record: history was off, or their retention period is over."""
+        under_shorter_ms = min(self.extended_ms, wall_ms - self.shorter_ms)
+        return max(self.since_ms, wall_ms - self.retention.keep_ms, under_shorter_ms)
 
 
 class Policies:

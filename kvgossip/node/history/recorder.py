@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.encoding import decode_entry
 from kvgossip.model.entry import Entry
+from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import (
     Parent,
     Record,
-    Retention,
     Source,
     VersionId,
     depth_of,
@@ -81,7 +81,7 @@ class Recorder:
             version = VersionId(outcome.stamp, outcome.dot)
             record = Record(version, Source.WRITE, write.value, policy.retention, self._node, write.account)
             try:
-                self._record(write.key, record, replaced, now, is_being_collected=is_being_collected)
+                self._record(write.key, record, replaced, policy, now, is_being_collected=is_being_collected)
                 return outcome
             except (CorruptRowError, EncodingError) as error:
                 why = str(error)
@@ -101,7 +101,14 @@ class Recorder:
                 self._rows.put_record(rows[1], late, expires_ms, now)
 
     def _record(
-        self, key: Key, record: Record, replaced: bytes | None, now: Now, *, is_being_collected: bool
+        self,
+        key: Key,
+        record: Record,
+        replaced: bytes | None,
+        policy: Policy,
+        now: Now,
+        *,
+        is_being_collected: bool,
     ) -> None:
         retention = record.retention
         old = None if replaced is None else decode_entry(key, replaced)
@@ -110,14 +117,16 @@ class Recorder:
             kept = decode_entry(key, self._staging.find(key) or b"").dots()
             versions = [version for version in versions if version.id.dot not in kept]
         parents: list[Parent] = []
-        floor, depth = STAMP_ZERO, 0
+        floor, depth, latest_ms = STAMP_ZERO, 0, stamp_ms(record.id.stamp) + retention.keep_ms
         if not versions and key[0] == Kind.KV:
-            found, floor, depth = self._find_collected(key, record, is_being_collected=is_being_collected)
+            found, floor, depth = self._find_collected(
+                key, record, policy, is_being_collected=is_being_collected
+            )
             parents += found
         for version in versions if snapshot is None else (*versions, snapshot):
             has_ended = snapshot is None and (version.value is None or version.value.is_expired(now.wall_ms))
             stopped_ms = ended_ms(version) if has_ended else stamp_ms(record.id.stamp)
-            depth = max(depth, self._supersede(key, version, stopped_ms + retention.keep_ms, now))
+            depth = max(depth, self._supersede(key, version, stopped_ms + retention.keep_ms, latest_ms, now))
             parents.append(Parent(version.id, version.value is not None and not has_ended))
         record = Record(*record[:6], tuple(parents), floor, depth + max(len(parents), 1))
         end_ms = ended_ms(record)
@@ -128,13 +137,18 @@ class Recorder:
         if record.depth > retention.versions_max and record.depth // batch > depth // batch:
             self._request_cleanup(key)
 
-    def _supersede(self, key: Key, version: Record, expires_ms: int, now: Now) -> int:
-        """Let the record of a replaced version expire, and make one if it has none. Returns its depth."""
+    def _supersede(self, key: Key, version: Record, expires_ms: int, latest_ms: int, now: Now) -> int:
+        """Let the record of a replaced version expire, and make one if it has none. Returns its depth.
+
+        A value that has expired looks like a delete at the time of its write, and only its record knows
+        better. So a record keeps a later expiry, up to ``latest_ms``.
+        """
         sources = (Source.WRITE, Source.LATE) if version.source is Source.LATE else (version.source,)
         for source in sources:
             row = self._rows.find(record_key(key, version.id, source))
             value = row.value
             if value is not None and not value.is_expired(now.wall_ms):
+                expires_ms = max(expires_ms, min(value.expires_ms or latest_ms, latest_ms))
                 if value.expires_ms != expires_ms:
                     self._rows.expire_at(row, expires_ms, now)
                 return depth_of(value.body)
@@ -144,11 +158,14 @@ class Recorder:
         return 1
 
     def _find_collected(
-        self, key: Key, record: Record, *, is_being_collected: bool
+        self, key: Key, record: Record, policy: Policy, *, is_being_collected: bool
     ) -> tuple[list[Parent], Stamp, int]:
         """The parent of a write whose key has no row, the floor of its record, and the parent's depth."""
         start, end = records_of(key)[0], record_key(key, record.id, Source.WRITE)
-        floor = _floor(self._frontiers.heard.until, record.id.stamp, record.retention)
+        complete_since = stamp_at(policy.complete_since_ms(stamp_ms(record.id.stamp)))
+        floor = min(
+            self._frontiers.heard.until, complete_since
+        )  # earlier versions can be gone without a trace
         if is_being_collected:  # its late record is not committed yet
             staged = sorted({one for one in self._staging.staged_keys() if start <= one < end})
         else:
@@ -176,8 +193,3 @@ class Recorder:
             if source is not Source.SNAPSHOT and self._staging.holds((version.dot,)):
                 return row_key
         return Key(b"")
-
-
-def _floor(collected_until: Stamp, stamp: Stamp, retention: Retention) -> Stamp:
-    """Up to when versions can be gone without a trace: their rows collected, and their records expired."""
-    return min(collected_until, stamp_at(max(stamp_ms(stamp) - retention.keep_ms, 0)))
