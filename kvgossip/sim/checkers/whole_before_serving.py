@@ -6,8 +6,9 @@ copying is no measure. One that completes its copy meanwhile passes on the measu
 never what it happens to hold. A node that was started between two clusters counts for the one that it joined.
 
 A node is not judged if it knows none of the holders, as a member or a seed, or if it has logged that it
-reaches no complete copy and serves what it has. A damaged disk gives what it has left, and so does a
-directory that was put back: nobody can tell that there was more.
+reaches no complete copy and serves what it has. Such a node has met no measure, so if it becomes whole later,
+it gives what it holds. A damaged disk gives what it has left, and so does a directory that was put back:
+nobody can tell that there was more.
 """
 
 from kvgossip.model.ids import Key
@@ -26,10 +27,13 @@ class WholeBeforeServing(Checker):
         """By node that copies: the measures that others have met meanwhile."""
         self._partial: set[str] = set()
         """The nodes that have begun a copy, and not completed it."""
+        self._given_up: set[str] = set()
+        """Those of them that have logged that they reach no complete copy."""
         self._damaged: set[str] = set()
 
     def on_started(self, node: str) -> None:
         self._copying.pop(node, None)
+        self._given_up.discard(node)
         self._held[node] = self._holders(node)
 
     def _holders(self, node: str) -> dict[str, set[Key]]:
@@ -68,7 +72,12 @@ class WholeBeforeServing(Checker):
             self._held[node] = self._held.get(node, {}) | self._holders(node)
         elif event.name == "caught-up":
             self._partial.discard(node)
+            if node in self._given_up:
+                self._given_up.remove(node)
+                for passed_on in self._copying.values():
+                    passed_on.append(self._keys(node))
         elif event.name == "copy-incomplete":
+            self._given_up.add(node)
             self._copying.pop(node, None)
 
     def on_serving(self, node: str, known: set[str]) -> None:

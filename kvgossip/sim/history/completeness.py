@@ -3,7 +3,7 @@
 Its record is durable in the same commit as the write, and says what the write did. At the end every node has
 it, unless it was lost with its only disk, or it was trimmed or has expired. A record may be trimmed only if
 the key has enough later versions, and it may not expire before the retention period has passed since its
-version stopped being current.
+version stopped being current. That is the period of the policy on the node that sets the expiry.
 """
 
 from collections import defaultdict, deque
@@ -38,12 +38,14 @@ class HistoryIsComplete(Checker):
         self.recorded: list[Operation] = []
         """The acknowledged writes that must have a record."""
         self._lineage = lineage
-        self._policies: dict[str, deque[dict[bytes, bool]]] = {}
-        """By node, after each of its last batches: whether history is on, by prefix."""
+        self._policies: dict[str, deque[dict[bytes, int]]] = {}
+        """By node, after each of its last batches: the retention period by prefix, 0 where history is off."""
+        self._judged: set[Dot] = set()
+        """A node whose disk was replaced copies its own earlier changes, and those are not judged again."""
         self._last: dict[str, Durable] = {}
         self._versions: defaultdict[Key, set[VersionId]] = defaultdict(set)
         self._made_by: dict[Key, Dot] = {}
-        self._expires_ms: dict[Key, int] = {}
+        self._expiries: defaultdict[Key, set[int]] = defaultdict(set)
         self._trimmed: set[Key] = set()
         self._versions_min = 1 << 32
         self._was_off = False
@@ -60,20 +62,22 @@ class HistoryIsComplete(Checker):
                 self._note_policy(row_key, row)
             elif row_key[0] == Kind.RECORD:
                 self._versions[key_of(row_key)].add(version_of(row_key)[0])
+        policies = self._policies.get(node)
+        periods = [*(policies or ())]
+        periods.append(self._read_policies(node) if has_policy or not periods else periods[-1])
         for row_key, row in durable.history:
-            if (
-                row_key[0] == Kind.RECORD
-                and row is not None
-                and self._ledger.is_local(durable, row.dots()[-1])
-            ):
-                self._check_change(node, row_key, row)
-        if (policies := self._policies.get(node)) is not None:
-            policies.append(self._read_policies(node) if has_policy else policies[-1])
+            if row_key[0] == Kind.RECORD and row is not None:
+                dot = row.dots()[-1]
+                if dot not in self._judged and self._ledger.is_local(durable, dot):
+                    self._judged.add(dot)
+                    self._check_change(node, row_key, row, periods)
+        if policies is not None:
+            policies.append(periods[-1])
 
     def on_acked(self, operation: Operation) -> None:
         node, key = operation.node, operation.key
         is_repeat = not self._ledger.is_local(self._last[node], operation.dot)
-        if is_repeat or not all(_is_on(policies, key) for policies in self._policies[node]):
+        if is_repeat or not all(_keep_ms(policies, key) for policies in self._policies[node]):
             return
         if _row_key(operation) not in self._ledger.disks[node].tallies:
             raise self.fail(f"{operation} was acknowledged, but its record is not on the disk")
@@ -89,10 +93,10 @@ class HistoryIsComplete(Checker):
 
     def _may_be_gone(self, operation: Operation, row_key: Key) -> bool:
         is_erased = operation.outcome is Outcome.ERASED or self._made_by[row_key] in self._ledger.gone
-        has_expired = 0 < self._expires_ms.get(row_key, 0) <= self._history.wall_ms()
+        has_expired = any(at_ms <= self._history.wall_ms() for at_ms in self._expiries[row_key])
         return is_erased or has_expired or row_key in self._trimmed
 
-    def _check_change(self, node: str, row_key: Key, row: KvEntry) -> None:
+    def _check_change(self, node: str, row_key: Key, row: KvEntry, periods: list[dict[bytes, int]]) -> None:
         """A node has made, changed or removed a record."""
         key, (version, _) = key_of(row_key), version_of(row_key)
         self._made_by.setdefault(row_key, row.dot)
@@ -108,10 +112,11 @@ class HistoryIsComplete(Checker):
             asked = record._replace(value=operation.value)
             if operation.key != key or record != (asked.purged() if record.is_purged else asked):
                 raise self.fail(f"{node} records {record} for {operation}")
-        if expires_ms:
-            self._expires_ms[row_key] = min(expires_ms, self._expires_ms.get(row_key, expires_ms))
+        if expires_ms and expires_ms not in self._expiries[row_key]:  # a purge keeps the expiry
+            self._expiries[row_key].add(expires_ms)
             stopped_ms = self._stopped_ms(key, record)
-            if stopped_ms is None or expires_ms < stopped_ms + record.retention.keep_ms:
+            keep_ms = min(filter(None, [record.retention.keep_ms, *(_keep_ms(one, key) for one in periods)]))
+            if stopped_ms is None or expires_ms < stopped_ms + keep_ms:
                 raise self.fail(
                     f"{node} lets {record} expire at {expires_ms}; it was current until {stopped_ms}"
                 )
@@ -131,15 +136,15 @@ class HistoryIsComplete(Checker):
         else:
             self._versions_min = min(self._versions_min, policy.retention.versions_max)
 
-    def _read_policies(self, node: str) -> dict[bytes, bool]:
+    def _read_policies(self, node: str) -> dict[bytes, int]:
         rows = rows_of_kind(self._ledger.disks[node], Kind.POLICY).items()
         policies = filter(None, [decode_policy(row_key, row) for row_key, row in rows])
-        return {policy.prefix: policy.retention.keep_ms > 0 for policy in policies}
+        return {policy.prefix: policy.retention.keep_ms for policy in policies}
 
 
-def _is_on(policies: dict[bytes, bool], key: Key) -> bool:
+def _keep_ms(policies: dict[bytes, int], key: Key) -> int:
     prefixes = [prefix for prefix in policies if key.startswith(prefix)]
-    return bool(prefixes) and policies[max(prefixes, key=len)]
+    return policies[max(prefixes, key=len)] if prefixes else 0
 
 
 def _row_key(operation: Operation) -> Key:

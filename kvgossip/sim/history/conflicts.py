@@ -5,14 +5,14 @@ ancestor neither of that write nor of the newest one in the report. Every read o
 
 In the end, a write must be reported as lost exactly if it is not the newest, no write has replaced it, and
 the first later write of the winning line has other bytes. That is judged for each write of which all later
-ones have their records. There are two documented exceptions. Purged values cannot be compared. And a write
-that is more than the retention period older than a write that found no row of the key may be reported as
-unknown.
+ones have their records. There are two documented exceptions. Purged values cannot be compared. And if a later
+write found no row of the key, a write may be reported as unknown if it is more than the retention period
+older, or if the policy was changed between the two.
 """
 
 from collections.abc import Sequence
 
-from kvgossip.model.history.record import Source, VersionId
+from kvgossip.model.history.record import Record, Source, VersionId
 from kvgossip.model.ids import Key
 from kvgossip.model.stamp import stamp_ms
 from kvgossip.node.history.reading import State, Version
@@ -62,8 +62,7 @@ class ConflictsAreExact(Checker):
                 has_lost = bodies[0] != bodies[1]
             state = shown[version].state
             if state is State.UNKNOWN and any(
-                not writes[other].had_row
-                and stamp_ms(other.stamp) - shown[other].record.retention.keep_ms >= stamp_ms(version.stamp)
+                not writes[other].had_row and _may_have_gap(shown[version].record, shown[other].record)
                 for other in writes
                 if other > version
             ):
@@ -74,6 +73,14 @@ class ConflictsAreExact(Checker):
                 )
             if has_lost:
                 self.lost.add(version)
+
+
+def _may_have_gap(earlier: Record, later: Record) -> bool:
+    is_expired = stamp_ms(later.id.stamp) - later.retention.keep_ms >= stamp_ms(earlier.id.stamp)
+    is_changed = (
+        earlier.retention.policy_dot != later.retention.policy_dot and earlier.id.stamp <= later.floor
+    )
+    return is_expired or is_changed
 
 
 def _body(write: TrueWrite) -> bytes | None:
