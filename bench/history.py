@@ -1,13 +1,15 @@
 """What history costs: PUTs of keys with and without it, and reading one key's history in a growing store.
 
-The method is that of ``python -m bench peers``. One node records all keys of the load, one has a policy for
-another prefix, and one has none. ``--before DIR`` adds the kvgossip of another checkout. The recorded keys
-have reached their limit of versions before the turns begin, so every PUT also pays for trimming.
+The method is that of ``python -m bench peers``. One node records all keys, one has a policy for another
+prefix, and one has none. ``--before DIR`` adds the kvgossip of another checkout. The nodes that record
+nothing are compared first, while the recording one has no background work that could disturb them. The last
+load writes few keys that have reached their limit of versions, so every PUT also pays for trimming.
 """
 
 import argparse
 import os
 import time
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from statistics import median
@@ -15,52 +17,66 @@ from urllib.request import Request, urlopen
 
 from bench.comparison.generator import generate
 from bench.comparison.measuring import fill, in_turns, measurements, wait_until_idle
-from bench.comparison.workload import Load, initial_writes
+from bench.comparison.workload import Get, Load, Put, initial_writes
 from bench.environment import Figures, write_result
 from bench.filled import VALUE_BYTES, name_of
 from bench.peer_servers import GENERATOR_CORE, Deployment, start_kvgossip
 from kvgossip.cli.demo.local_cluster import LocalCluster
 from kvgossip.model.history.policy import VERSIONS_DEFAULT
 
-TARGETS_MIN = {"put_recorded_to_plain": 0.3, "put_other_prefix_to_plain": 0.97, "put_to_before": 0.97}
-READS = 25
+TARGETS_MIN = {
+    "recorded_to_plain": 0.3,
+    "trimmed_to_plain": 0.3,
+    "other_to_plain": 0.97,
+    "put_to_before": 0.97,
+}
+HOT_KEYS = 500
+READS = 9
 
 
 def main(arguments: list[str]) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench history")
-    parser.add_argument("--keys", type=int, default=500, help="that are written (default 500)")
+    parser.add_argument("--keys", type=int, default=10_000, help="that are written (default 10,000)")
     parser.add_argument("--more-keys", type=int, default=100_000, help="by which the store then grows")
-    parser.add_argument("--runs", type=int, default=15, help="turns (default 15)")
+    parser.add_argument("--runs", type=int, default=21, help="turns (default 21)")
     parser.add_argument("--seconds", type=float, default=0.5, help="of each measurement (default 0.5)")
     parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with")
     options = parser.parse_args(arguments)
     checkouts = {"before": options.before} if options.before else {}
-    checkouts |= dict.fromkeys(("kvgossip", "other_prefix", "recorded"))
+    checkouts |= dict.fromkeys(("kvgossip", "other", "recorded"))
+    runs: list[Figures] = [{} for _ in range(options.runs)]
+
+    def compare(load: Load, nodes: Sequence[Deployment], name: str) -> None:
+        """Add the figures of a load, and as ``NAME_to_plain`` the ratio of the last node's rate."""
+        named = measurements(nodes, load, h2load=False)
+        for run, turn in zip(
+            runs, in_turns(load, named, turns=len(runs), seconds=options.seconds), strict=True
+        ):
+            run[f"{name}_to_plain"] = 1 / turn.pop(f"{load.name}_to_{nodes[-1].name}")
+            run |= turn
+
     os.sched_setaffinity(0, {GENERATOR_CORE})
     with LocalCluster(len(checkouts), joined=False) as cluster:
         named = zip(checkouts.items(), cluster.nodes, strict=True)
         nodes = [start_kvgossip(name, [node], checkout, is_pinned=True) for (name, checkout), node in named]
-        *_, other, recorded = nodes
-        _request(other, "PUT", "kv?prefix=config/&keep=30d")
-        _request(recorded, "PUT", "kv?prefix=&keep=30d")
-        for node in nodes:
+        *_, plain, other, recorded = nodes
+        _set_policy(other, "config/")
+        for node in nodes[:-1]:
             fill(node, options.keys)
-        for _ in range(VERSIONS_DEFAULT):
-            _request(recorded, "PUT", "", path=f"/v1/kv/{name_of(0)}")
-        small_ms = [_read_ms(recorded) for _ in range(options.runs)]
-        load = Load("put", options.keys, 0.0)
-        generate(
-            recorded.addresses, recorded.connect, islice(load.requests(), options.keys * VERSIONS_DEFAULT)
-        )
-        wait_until_idle(recorded, window_s=0.3)
-        runs = in_turns(
-            load, measurements(nodes, load, h2load=False), turns=options.runs, seconds=options.seconds
-        )
-        more = islice(initial_writes(options.keys + options.more_keys, batch_keys=1), options.keys, None)
-        generate(recorded.addresses, recorded.connect, more)
-        wait_until_idle(recorded, window_s=0.3)
-        for run, read_ms in zip(runs, small_ms, strict=True):
-            run |= _with_ratios(run) | {"read_small_ms": read_ms, "read_large_ms": _read_ms(recorded)}
+        compare(Load("put", options.keys, 0.0), nodes[:-1], "other")
+        _set_policy(recorded, "")
+        _write(recorded, Load("one", 1, 0.0).requests(), VERSIONS_DEFAULT)
+        for run in runs:
+            run["read_small_ms"] = _read_ms(recorded)
+        fill(recorded, options.keys)
+        compare(Load("recorded", options.keys, 0.0), [plain, recorded], "recorded")
+        hot = Load("trimmed", HOT_KEYS, 0.0)
+        _write(recorded, hot.requests(), HOT_KEYS * VERSIONS_DEFAULT)
+        compare(hot, [plain, recorded], "trimmed")
+        more = initial_writes(options.keys + options.more_keys, batch_keys=1)
+        _write(recorded, islice(more, options.keys, None), options.more_keys)
+        for run in runs:
+            run["read_large_ms"] = _read_ms(recorded)
     parameters: dict[str, object] = {
         "keys": options.keys,
         "more_keys": options.more_keys,
@@ -70,8 +86,13 @@ def main(arguments: list[str]) -> None:
     write_result("history", parameters, runs, {}, targets_min=TARGETS_MIN)
 
 
-def _with_ratios(run: Figures) -> Figures:
-    return {f"put_{name}_to_plain": 1 / run.pop(f"put_to_{name}") for name in ("recorded", "other_prefix")}
+def _set_policy(node: Deployment, prefix: str) -> None:
+    _request(node, "PUT", f"kv?prefix={prefix}&keep=30d")
+
+
+def _write(node: Deployment, writes: Iterator[Get | Put], count: int) -> None:
+    generate(node.addresses, node.connect, islice(writes, count))
+    wait_until_idle(node, window_s=0.3)
 
 
 def _read_ms(node: Deployment) -> float:
@@ -85,10 +106,8 @@ def _read_ms(node: Deployment) -> float:
     return median(times_ms)
 
 
-def _request(node: Deployment, method: str, target: str, *, path: str = "/v1/history/") -> bytes:
-    body = b"v" * VALUE_BYTES if method == "PUT" and not target else None
-    with urlopen(
-        Request(f"http://{node.addresses[0]}{path}{target}", body, method=method), timeout=30
-    ) as response:
+def _request(node: Deployment, method: str, target: str) -> bytes:
+    request = Request(f"http://{node.addresses[0]}/v1/history/{target}", method=method)
+    with urlopen(request, timeout=30) as response:
         content: bytes = response.read()
     return content
