@@ -7,7 +7,7 @@ import pytest
 from kvgossip.api.collections import bulk
 from kvgossip.api.collections.counting import names_more_than
 from kvgossip.errors import CorruptRowError
-from kvgossip.node import replica
+from kvgossip.node import client_changes
 from kvgossip.node.reading import range_delete
 from tests.api.served import Served
 from tests.api.test_collections import members, post
@@ -45,14 +45,14 @@ def test_a_request_that_was_stored_in_part_says_so(
     served: Served, monkeypatch: pytest.MonkeyPatch, method: str, body: bytes
 ) -> None:
     post(served, "/v1/set/part", b'{"add": ["ada", "bob"]}')
-    stage_write = replica.stage_write
+    stage_write = client_changes.stage_write
 
     def fail_for_bob(staging, write, *rest):
         if write.key.endswith(b"bob"):
             raise CorruptRowError("raised by a test")
         return stage_write(staging, write, *rest)
 
-    monkeypatch.setattr(replica, "stage_write", fail_for_bob)
+    monkeypatch.setattr(client_changes, "stage_write", fail_for_bob)
     monkeypatch.setattr(range_delete, "ELEMENTS_TOGETHER", 1)
     assert post(served, "/v1/set/part", body, method).problem == "outcome-unknown"
     assert members(served, "part") == ["bob"]

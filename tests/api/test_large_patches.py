@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError
-from kvgossip.node import replica
+from kvgossip.node import client_changes
 from kvgossip.service.operations import REPLACED_BYTES_MAX
 from tests.api.served import Served
 from tests.api.test_collection_errors import fill_disk
@@ -62,13 +62,13 @@ def test_an_error_after_the_first_commit_is_an_unknown_outcome(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = store_large_fields(served, "interrupted")
-    sizes, stage_write = record_commits(served, monkeypatch), replica.stage_write
+    sizes, stage_write = record_commits(served, monkeypatch), client_changes.stage_write
 
     def fail_later(*arguments):
         if len(sizes) > 1:
             raise CorruptRowError("raised by a test")
         return stage_write(*arguments)
 
-    monkeypatch.setattr(replica, "stage_write", fail_later)
+    monkeypatch.setattr(client_changes, "stage_write", fail_later)
     assert post(served, path, json.dumps(dict.fromkeys(LARGE)).encode(), "PATCH").problem == "outcome-unknown"
     assert served.get(f"{path}?count").json() == {"count": len(LARGE) - sizes[0]}

@@ -12,8 +12,11 @@ from hypothesis import strategies as st
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.config import FEATURES, FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError, RemoteError
+from kvgossip.model.dot import Dot
 from kvgossip.model.encoding import decode_entry, encode_entry
-from kvgossip.model.ids import Generation, Key, Kind, ReplicaId, StartNumber, check_key
+from kvgossip.model.history.record import Source, VersionId, record_key
+from kvgossip.model.ids import Generation, Key, Kind, ReplicaId, StartNumber, check_key, is_history, make_key
+from kvgossip.model.stamp import Stamp
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.faults.raw_peer import NOBODY, RawPeer, cluster_secret
@@ -68,7 +71,15 @@ def _keyed(key: Key) -> st.SearchStrategy[tuple[Key, bytes]]:
     return ENTRIES[Kind(key[0])].map(lambda entry: (key, encode_entry(entry)))
 
 
-_own_keys = st.sampled_from([Key(bytes([kind]) + name) for kind in Kind for name in (b"k", b"l", b"\0")])
+def _row_key(kind: Kind, name: bytes) -> Key:
+    """The rows of the history are named after a ``kv`` key."""
+    key = Key(bytes([kind]) + name)
+    if kind is Kind.RECORD:
+        return record_key(make_key(Kind.KV, name), VersionId(Stamp(1), Dot(ReplicaId(1), 1)), Source.WRITE)
+    return Key(bytes([kind, Kind.KV]) + name) if is_history(key) else key
+
+
+_own_keys = st.sampled_from([_row_key(kind, name) for kind in Kind for name in (b"k", b"l", b"\0")])
 _entries = _own_keys.flatmap(_keyed)
 _poison = st.tuples(_own_keys, mutated(_entries.map(lambda entry: entry[1])) | st.binary(max_size=40))
 

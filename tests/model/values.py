@@ -100,6 +100,9 @@ ENTRIES: dict[Kind | str, st.SearchStrategy[Entry]] = {
     Kind.SET: mv_entries(),
     Kind.MAP: mv_entries() | counted_entries(mv_entries()),
     Kind.RECEIPT: written_entries,
+    Kind.RECORD: kv_entries(),
+    Kind.POLICY: kv_entries(),
+    Kind.PURGE: kv_entries(),
     END_ROW: st.builds(EndRow, ends),
 }
 """A kind without a strategy fails the law suite."""

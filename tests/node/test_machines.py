@@ -124,6 +124,15 @@ def test_a_deadline_that_moves_unnoticed_is_found() -> None:
         roster.check_invariants()
 
 
+def test_machines_are_asked_again_when_they_go_on_after_a_failed_commit() -> None:
+    paused = Clockwork(None)
+    roster = Roster([paused.role()])
+    assert roster.next_deadline_ms() is None
+    paused.deadline_ms = 5
+    roster.stage()
+    assert roster.next_deadline_ms() == 5
+
+
 def test_only_machines_with_work_react() -> None:
     idle, busy = Clockwork(), Clockwork(has_work=True)
     assert not Roster([idle.role()]).has_work()

@@ -237,3 +237,16 @@ def test_a_correction_whose_commit_failed_is_written_again() -> None:
     run(hands, 5_000)
     assert failed
     assert wrong.store.get_meta(META_CORRECTION) is not None
+
+
+def test_a_clock_that_one_peer_has_corrected_does_not_expire_values_with_that_peer() -> None:
+    hands = [Hand("n0"), Hand("n1", seeds=["n0"]), Hand("n2", seeds=["n0"], wall_ms=WALL_MS - TEN_YEARS_MS)]
+    _, ahead, behind = hands
+    run(hands, 5_000)
+    ahead.begin(Write(kv("a"), Value(b"session", expires_ms=ahead.now.wall_ms + 86_400_000)))
+    run(hands, 500)
+    ahead.wall_ms += TEN_YEARS_MS
+    misled = behind.crashed(start=2, wall_ms=WALL_MS + behind.ms)  # its clock is right, its hint is not
+    run([ahead, misled], 200_000)
+    assert misled.replica.status().clock_correction_ms > TEN_YEARS_MS // 2
+    assert [hand.replica.get(kv("a")).is_tombstone for hand in (ahead, misled)] == [False, False]

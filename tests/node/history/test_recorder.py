@@ -200,3 +200,27 @@ def test_a_delete_whose_tombstone_is_collected_is_still_the_parent_of_the_next_w
     assert shown(two, KEY) == [(None, "current"), (b"1", "replaced")]
     two.write(KEY, b"2")
     assert shown(two, KEY) == [(b"2", "current"), (None, "replaced"), (b"1", "replaced")]
+
+
+def test_the_retention_of_a_value_that_has_expired_counts_from_its_expiry(hand):
+    expires_ms = hand.now.wall_ms + 10_000
+    change(hand, Write(KEY, Value(b"1", "", expires_ms)))
+    while hand.replica.get(KEY).value is not None:
+        run([hand], 100)
+    hand.write(KEY, b"2")
+    assert [value.expires_ms for value in stored(hand, KEY)] == [expires_ms + HOUR_MS, 0]
+
+
+def test_writes_that_were_collected_while_history_was_off_make_no_version_look_lost():
+    one, two = hands = cluster(tuning=with_tuning(frontier_interval_ms=2_000))
+    one.write(KEY, b"1")
+    run(hands, 10, cut=hands)
+    two.write(KEY, b"2")
+    keep(one, keep_ms=0)
+    run(hands, 10, cut=hands)
+    one.write(KEY, None)  # replaces the first value, and wins over the second
+    run(hands, 20_000)
+    assert one.replica.get(KEY) is None
+    keep(one)
+    one.write(KEY, b"3")
+    assert dict(shown(one, KEY))[b"1"] == "unknown"

@@ -1,14 +1,17 @@
 """On a disk that is nearly full no compaction begins that has no room."""
 
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from kvgossip.store.base import Batch
 from kvgossip.store.rocks import compaction as rocks_compaction
 from kvgossip.store.rocks import space as rocks_space
+from kvgossip.store.rocks import store as rocks_store
 from kvgossip.store.rocks.compaction import OWN_BYTES_MAX, is_tight_for
 from kvgossip.store.rocks.files import own_files
 from kvgossip.store.rocks.limits import RESERVE_BYTES
@@ -69,8 +72,10 @@ def test_rocksdb_compacts_by_itself_only_where_any_compaction_has_room() -> None
 
 
 def test_a_compaction_without_room_is_left_out_and_due_as_soon_as_there_is_some(
-    store: RocksStore, disk: Disk, tmp_path: Path
+    store: RocksStore, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The store's clock stands still, because on a full disk it rests as long as it last compacted."""
+    monkeypatch.setattr(rocks_store, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=time.sleep))
     fill(store)
     store.compact()
     delete_all(store)

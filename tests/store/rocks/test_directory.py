@@ -94,7 +94,7 @@ def test_a_directory_of_another_format_is_refused_with_a_way_out(tmp_path: Path)
     store._database._families[Family.META][FORMAT_NAME] = b"1"
     store.close()
     told = refusal(tmp_path)
-    assert "disk format 1, but this version reads only 2 to 5: run the version that wrote it" in told
+    assert "disk format 1, but this version reads only 2 to 6: run the version that wrote it" in told
 
 
 def test_garbage_instead_of_a_database_is_refused(tmp_path: Path) -> None:
