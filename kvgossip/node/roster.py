@@ -108,7 +108,7 @@ class Roster:
                 role.handle_committed(staged)
 
     def stage(self) -> None:
-        """Write the records of all machines again. A machine that paused after a failed commit then goes on."""
+        """Write the records of all machines again. Those that paused after a failed commit go on."""
         self.note_any_input()
         for role in self._roles:
             if role.stage is not None:
