@@ -10,7 +10,7 @@ from time import time
 
 from kvgossip.cli.history.times import shown_time
 from kvgossip.cli.history.values import description, text_of
-from kvgossip.cli.terminal.output import escape, print_rows, table_lines, terminal_width
+from kvgossip.cli.terminal.output import display_width, escape, print_rows, table_lines, terminal_width
 from kvgossip.client.history.results import Version
 
 WRITER_CHARS_MIN = 4
@@ -64,7 +64,7 @@ def print_table(versions: Sequence[Version], *, has_keys: bool) -> list[Version]
             for one in versions
         ]
         room = width - sum(_widths(header, rows))
-        if max(len("CHANGE"), *(len(_cut_change(one, change_chars)) for one in versions)) <= room:
+        if max(len("CHANGE"), *(display_width(_cut_change(one, change_chars)) for one in versions)) <= room:
             rooms = [min(room, CHANGE_CHARS_MAX)] * len(versions)
             for row, version in zip(rows, versions, strict=True):
                 row.insert(-2, _cut_change(version, rooms[0]))
@@ -79,7 +79,7 @@ def print_table(versions: Sequence[Version], *, has_keys: bool) -> list[Version]
 def _print_on_two_lines(
     versions: Sequence[Version], short: ShortIds, width: int, *, has_keys: bool
 ) -> list[int]:
-    """Returns how many characters each value was given."""
+    """Returns how many columns each value was given."""
     rows = [
         [*_leading_cells(one, has_keys=False), short(one.id), remarks(one, is_brief=True)] for one in versions
     ]
@@ -88,7 +88,7 @@ def _print_on_two_lines(
     rooms = []
     for version, line in zip(versions, lines, strict=True):
         start = f"  {escape(version.key)}  " if has_keys else "  "
-        rooms.append(min(max(width - len(start), CHANGE_CHARS_MIN), CHANGE_CHARS_MAX))
+        rooms.append(min(max(width - display_width(start), CHANGE_CHARS_MIN), CHANGE_CHARS_MAX))
         print(line, start + _cut_change(version, rooms[-1]), sep="\n")
     return rooms
 
@@ -122,7 +122,9 @@ def remarks(version: Version, *, is_brief: bool = False) -> str:
 
 def _widths(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[int]:
     """The width of each column, with the gap after it."""
-    return [max(len(escape(cell)) for cell in column) + 2 for column in zip(header, *rows, strict=True)]
+    return [
+        max(display_width(escape(cell)) for cell in column) + 2 for column in zip(header, *rows, strict=True)
+    ]
 
 
 def _leading_cells(version: Version, *, has_keys: bool) -> list[str]:
@@ -134,13 +136,19 @@ def _author(version: Version) -> tuple[str, str]:
 
 
 def _is_cut(version: Version, room: int) -> bool:
-    return text_of(version) is not None and len(_change(version, room + 1)) > room
+    change = _change(version, room + 1)
+    return text_of(version) is not None and max(len(change), display_width(change)) > room
 
 
 def _cut_change(version: Version, room: int) -> str:
-    """Only text is cut to ``room`` characters. The description of another value stays whole."""
+    """Only text is cut to ``room`` columns. The description of another value stays whole."""
     change = _change(version, room + 1)
-    return change[: room - len(_ellipsis())] + _ellipsis() if _is_cut(version, room) else change
+    if not _is_cut(version, room):
+        return change
+    change = change[: room - len(_ellipsis())]
+    while display_width(change + _ellipsis()) > room:
+        change = change[:-1]
+    return change + _ellipsis()
 
 
 def _change(version: Version, chars_max: int) -> str:

@@ -66,7 +66,7 @@ def table_lines(header: Sequence[str], rows: Sequence[Sequence[str]], width: int
     cells = [[escape(cell) for cell in row] for row in ([header] if header else []) + list(rows)]
     if not cells:
         return []
-    widths = [max(map(_width, column)) for column in zip(*cells, strict=True)]
+    widths = [max(map(display_width, column)) for column in zip(*cells, strict=True)]
     if width is None or sum(widths) + 2 * len(widths) - 2 <= width:
         return [_aligned(row, widths) for row in cells]
     left = width - sum(widths[:-1]) - 2 * len(widths) + 2
@@ -153,7 +153,7 @@ def _escaped(character: str) -> str:
     return character.encode("unicode_escape").decode()
 
 
-def _width(text: str) -> int:
+def display_width(text: str) -> int:
     """How many columns of a terminal a text takes."""
     if text.isascii():
         return len(text)
@@ -163,7 +163,7 @@ def _width(text: str) -> int:
 
 
 def _aligned(row: Sequence[str], widths: Sequence[int]) -> str:
-    padded = (cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True))
+    padded = (cell + " " * (width - display_width(cell)) for cell, width in zip(row, widths, strict=True))
     return "  ".join(padded).rstrip()
 
 

@@ -11,6 +11,7 @@ from kvgossip.cli.history import table
 from kvgossip.cli.history.table import ShortIds, print_table
 from kvgossip.cli.history.times import since_text, to_text
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.output import display_width
 from kvgossip.client.history.results import VersionState
 from kvgossip.errors import EncodingError
 from kvgossip.node.history.recorder import Recorder
@@ -93,12 +94,14 @@ def test_each_shortened_version_names_only_its_own_dot() -> None:
 @pytest.mark.parametrize(
     ("width", "has_keys", "line_count"), [(80, False, 4), (80, True, 8), (120, False, 4), (120, True, 4)]
 )
+@pytest.mark.parametrize("filler", ["x", "設"])
 def test_the_table_fits_the_terminal(
     capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     width: int,
     has_keys: bool,
     line_count: int,
+    filler: str,
 ) -> None:
     monkeypatch.setattr(table, "terminal_width", lambda: width)
     states: tuple[VersionState, ...] = ("current", "lost", "unknown")
@@ -112,14 +115,16 @@ def test_the_table_fits_the_terminal(
             "alpha",
             None,
             (),
-            body=b"x" * 100,
+            body=filler.encode() * 100,
         )
         for index, state in enumerate(states)
     ]
     assert print_table(versions, has_keys=has_keys) == versions
     out = capfd.readouterr().out
-    assert (len(out.splitlines()), max(map(len, out.splitlines())) <= width) == (line_count, True)
-    assert all(text in out for text in ("STATE", "1cd7…-…203011", "lost", "x" * 11))
+    assert (len(out.splitlines()), max(map(display_width, out.splitlines())) <= width) == (line_count, True)
+    assert all(
+        text in out for text in ("STATE", "1cd7…-…203011", "lost", filler * (11 // display_width(filler)))
+    )
     assert ("config/db/host" in out) == has_keys
 
 
