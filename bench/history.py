@@ -17,7 +17,7 @@ from urllib.request import Request, urlopen
 
 from bench.comparison.generator import generate
 from bench.comparison.measuring import fill, in_turns, measurements, wait_until_idle
-from bench.comparison.workload import Get, Load, Put, initial_writes
+from bench.comparison.workload import Get, Load, Put, PutMany, initial_writes
 from bench.environment import Figures, write_result
 from bench.filled import VALUE_BYTES, name_of
 from bench.peer_servers import GENERATOR_CORE, Deployment, start_kvgossip
@@ -90,7 +90,7 @@ def _set_policy(node: Deployment, prefix: str) -> None:
     _request(node, "PUT", f"kv?prefix={prefix}&keep=30d")
 
 
-def _write(node: Deployment, writes: Iterator[Get | Put], count: int) -> None:
+def _write(node: Deployment, writes: Iterator[Get | Put | PutMany], count: int) -> None:
     generate(node.addresses, node.connect, islice(writes, count))
     wait_until_idle(node, window_s=0.3)
 
