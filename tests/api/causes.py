@@ -277,7 +277,8 @@ CAUSES = [
     Cause(
         404,
         "unknown-version",
-        "The [history](HISTORY.md) of the key has no such version on this node.",
+        "The [history](HISTORY.md) of the key has no such version on this node, or a key to revert has no "
+        "version at all.",
         ask("GET", "/v1/history/kv/cause?version=31c9-88"),
     ),
     Cause(
