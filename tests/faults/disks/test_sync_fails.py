@@ -2,6 +2,7 @@
 
 import time
 from functools import partial
+from statistics import quantiles
 
 import pytest
 
@@ -65,9 +66,12 @@ def test_while_a_sync_takes_two_seconds_reads_and_gossip_go_on(make_cluster: Mak
                 assert members(second)["n1"]["state"] == "alive"
                 assert members(slow)["n2"]["state"] == "alive"
             time.sleep(0.005)
+    p99_s = quantiles(took_s, n=100)[98]
+    print(f"{len(took_s)} reads, p99 {p99_s * 1_000:.1f} ms; {number} rumors meanwhile")
     assert 2 <= len(load.acknowledged) <= 14, "the syncs were not slow"
     assert number >= 3
-    assert max(took_s) < 1.5, "a read has waited for a sync"  # reads follow each other, so it would take 2 s
+    assert max(took_s) < 1.5, "a read has waited for a sync"
+    assert p99_s < 0.05, f"p99 of {len(took_s)} reads is {p99_s * 1_000:.1f} ms"
     until(partial(holds, slow, f"gossip{number}"), "the slow node hears of the others' writes")
     assert not load.refused
 

@@ -211,6 +211,15 @@ def test_the_retention_of_a_value_that_has_expired_counts_from_its_expiry(hand):
     assert [value.expires_ms for value in stored(hand, KEY)] == [expires_ms + HOUR_MS, 0]
 
 
+def test_after_an_extension_the_history_is_complete_only_as_far_as_the_shorter_period_reaches(hand):
+    hand.ms += 5 * HOUR_MS
+    extended_ms = hand.now.wall_ms
+    keep(hand, b"\1config/", 10 * HOUR_MS)
+    policy = hand.replica.history_policies.find(KEY)
+    found = [policy.complete_since_ms(extended_ms + hours * HOUR_MS) for hours in (0, 3, 12)]
+    assert found == [extended_ms - HOUR_MS, extended_ms, extended_ms + 2 * HOUR_MS]
+
+
 def test_writes_that_were_collected_while_history_was_off_make_no_version_look_lost():
     one, two = hands = cluster(tuning=with_tuning(frontier_interval_ms=2_000))
     one.write(KEY, b"1")
