@@ -163,9 +163,7 @@ class Recorder:
         """The parent of a write whose key has no row, the floor of its record, and the parent's depth."""
         start, end = records_of(key)[0], record_key(key, record.id, Source.WRITE)
         complete_since = stamp_at(policy.complete_since_ms(stamp_ms(record.id.stamp)))
-        floor = min(
-            self._frontiers.heard.until, complete_since
-        )  # earlier versions can be gone without a trace
+        floor = min(self._frontiers.heard.until, complete_since)
         if is_being_collected:  # its late record is not committed yet
             staged = sorted({one for one in self._staging.staged_keys() if start <= one < end})
         else:
