@@ -2,7 +2,7 @@
 
 import kvgossip
 
-RELEASE = "0.4.0.dev0"
+RELEASE = "0.5.0.dev0"
 
 
 def why_mixed() -> str | None:
