@@ -246,6 +246,21 @@ class Replica:
         self._react(now)
         return is_forgotten
 
+    def declare_complete(self, now: Now) -> Ticket:
+        """Accept this node's copy as complete, because its source is gone for good.
+
+        ``Done`` carries ``Unneeded`` once that is durable, or ``Refused``. A complete node is unaffected.
+        """
+        ticket = self._take_ticket()
+        refused = self._admission.refusal()
+        if refused is not None:
+            self._journal.add(Done(ticket, refused))
+            return ticket
+        self._catching_up.declare_complete(now.monotonic_ms)
+        self._staging.answer(ticket, Unneeded())
+        self._react(now)
+        return ticket
+
     def note_backup(self, taken_ms: int, now: Now) -> None:
         """A good backup was taken of what this node held at the wall time ``taken_ms``."""
         self._machines.last_backup.note(taken_ms)
@@ -494,6 +509,14 @@ class Replica:
     def is_catching_up(self) -> bool:
         """True if this node may lack what another one holds, and must not serve before it has that."""
         return self._catching_up.is_needed
+
+    @property
+    def is_incomplete(self) -> bool:
+        """True if this node knows that its cluster has data that it has not copied.
+
+        A key that is absent here may then exist. False in a new cluster, and for an isolated complete node.
+        """
+        return self._catching_up.is_incomplete
 
     @property
     def is_looking(self) -> bool:

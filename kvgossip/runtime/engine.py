@@ -121,8 +121,8 @@ class Engine:
         self._replica = replica
         self._store = store
         self._read_cache = read_cache
-        self._cached_for: tuple[bool, int, int] | None = None
-        """What all cached responses depend on: readiness, the seed of the versions, the clock correction."""
+        self._cached_for: tuple[bool, bool, int, int] | None = None
+        """What cached responses depend on: readiness, completeness, the digest seed, the clock correction."""
         self._log = log
         self._trace = trace
         self._publish = publish
@@ -266,6 +266,10 @@ class Engine:
         self._want_pump()
         return is_forgotten
 
+    def declare_complete(self, reply: Reply) -> None:
+        """Accept the local copy as complete. ``reply`` gets ``Unneeded`` once durable, or ``Refused``."""
+        self._answer(self._replica.declare_complete(read_now()), reply)
+
     def note_backup(self, taken_ms: int) -> None:
         self._replica.note_backup(taken_ms, read_now())
         self._want_pump()
@@ -339,7 +343,8 @@ class Engine:
 
     def _note_readiness(self) -> None:
         self.is_ready = self.is_started and not self._replica.is_catching_up
-        state = self.is_ready, self._store.digest_seed, self._replica.clock_correction_ms
+        replica = self._replica
+        state = self.is_ready, replica.is_incomplete, self._store.digest_seed, replica.clock_correction_ms
         if state != self._cached_for:
             self._cached_for = state
             self._read_cache.clear()

@@ -69,6 +69,9 @@ class Stage(StrEnum):
     WHOLE = ""
 
 
+_INCOMPLETE = (Stage.COPYING, Stage.RESTORED)
+
+
 class CatchingUp:
     """Whether a node holds what its cluster does. Over for good once it is whole and has held a write."""
 
@@ -158,6 +161,11 @@ class CatchingUp:
         return self.stage in (Stage.LOOKING, Stage.RESTORED) or (
             self.stage is Stage.COPYING and not self._is_given_up
         )
+
+    @property
+    def is_incomplete(self) -> bool:
+        """True if this node knows that its cluster has data that it has not copied."""
+        return self.stage in _INCOMPLETE
 
     @property
     def why_incomplete(self) -> str | None:
@@ -256,6 +264,12 @@ class CatchingUp:
     def handle_refused(self, now_ms: int) -> None:
         """A node refuses this one, because of its secret for instance. It is no member that is gone."""
         self._refused_ms = now_ms
+
+    def declare_complete(self, now_ms: int) -> None:
+        """Accept the local copy as complete on the word of an operator."""
+        self._now_ms = now_ms
+        if self.stage is not Stage.WHOLE:
+            self._end("an operator has declared this node's copy complete")
 
     def handle_equal(self, peer: Address, at_ms: int) -> None:
         """This node has all that ``peer`` had at ``at_ms``."""
