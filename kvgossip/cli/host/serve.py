@@ -27,6 +27,8 @@ LOOK_FOR_SECRET_S = 1.0
 """How often a node without a secret looks whether its directory has got one."""
 OPEN_FILES_MAX = 16_384
 """Connections and RocksDB's files together need more than the usual soft limit of 1,024."""
+OPEN_FILES_STEP = 1_024
+"""How much less to request each time the system refuses a limit on open files."""
 
 
 def add_command(commands: Commands) -> None:
@@ -390,9 +392,16 @@ async def _first_secret_or(asked_to_stop: "asyncio.Event", settings: "Settings")
 
 
 def _raise_file_limit() -> None:
+    """Raise the soft limit on open files as far as the system allows, up to ``OPEN_FILES_MAX``.
+
+    macOS may refuse a value below the hard limit, and a sandbox may refuse any change.
+    """
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES_MAX if hard == resource.RLIM_INFINITY else min(OPEN_FILES_MAX, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    while soft != resource.RLIM_INFINITY and soft < wanted:
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+        wanted -= OPEN_FILES_STEP
