@@ -25,6 +25,7 @@ from kvgossip.cli.flags.configuration import (
 from kvgossip.cli.flags.help_format import describe
 from kvgossip.cli.flags.nodes import ABOUT_ONE_NODE, FLAGS, Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.stdout import StdoutError, checked_stdout
 from kvgossip.client.errors import RequestError
 from kvgossip.client.nodes.access import TOKEN_VARIABLE, Access, find_token
 from kvgossip.client.nodes.node_url import without_secrets
@@ -107,6 +108,16 @@ OF_A_NODE = ("listen", "tls_cert")
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
+    try:
+        with checked_stdout():
+            return _run(argv)
+    except StdoutError as error:
+        if not error.is_broken_pipe:  # a reader such as head may stop early
+            print(f"kvgossip: {error}", file=sys.stderr)
+        return ExitCode.FAILURE
+
+
+def _run(argv: Sequence[str] | None) -> int:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):  # a test may have put something else there
             stream.reconfigure(errors="backslashreplace")  # a terminal may be ASCII or Latin-1
@@ -137,17 +148,15 @@ def main(argv: Sequence[str] | None = None) -> int:
 
             warn_of_patterns(arguments.prefix)
         code: ExitCode = arguments.run(arguments)
-        sys.stdout.flush()
     except (CommandError, RequestError) as error:
         from kvgossip.cli.client.reply import command_error
-        from kvgossip.cli.terminal.output import escape
+        from kvgossip.cli.terminal.output import note
 
-        print(f"kvgossip: {escape(str(error))}", file=sys.stderr)
+        note(str(error))
         return error.code if isinstance(error, CommandError) else command_error(error).code
     except KeyboardInterrupt:
         return ExitCode.INTERRUPTED
-    except BrokenPipeError:  # the reader of our output has seen enough, such as head
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    except BrokenPipeError:  # a pipe that is written without sys.stdout, as by export
         return ExitCode.FAILURE
     return code
 

@@ -86,6 +86,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         alone_because, refused_because = why_alone(checked), checked["refused_because"]
         if len(members) == 1 and not checked["seeds"]:
             advice = "to form a cluster, run `kvgossip invite`, or start it with --seeds"
+            sys.stdout.flush()
             print(f"this node is alone; {advice}", file=sys.stderr)
         for line in lasting(checked["retirement"]):
             print(escape(line))

@@ -6,7 +6,9 @@ so it is waited for. If it takes longer, a first line says what the node waits f
 
 import asyncio
 import os
+from contextlib import suppress
 
+from kvgossip.cli.terminal.stdout import StdoutError
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.node import Node
 
@@ -38,7 +40,8 @@ def _print(node: Node, redis: Endpoint | None, state: str) -> None:
     if settings.data_dir is not None and me.generation == 1:
         kept += ", which is new"  # who has started it in the wrong place sees that here
     also = "" if redis is None else f", Redis protocol {'redis' if scheme == 'http' else 'rediss'}://{redis}"
-    print(
-        f"{settings.node} {state}: API {scheme}://{me.api}{also}, peers {me.peer}, data {kept}",
-        flush=True,
-    )
+    with suppress(StdoutError):  # the node keeps serving, and the failure is reported when it exits
+        print(
+            f"{settings.node} {state}: API {scheme}://{me.api}{also}, peers {me.peer}, data {kept}",
+            flush=True,
+        )

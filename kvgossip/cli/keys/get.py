@@ -191,6 +191,7 @@ def _get_several(arguments: argparse.Namespace) -> ExitCode:
                 yield key, reply
             elif reply.status == 404:
                 missing.append(key)
+                sys.stdout.flush()
                 print(f"kvgossip: {escape_fully(key)} has no value", file=sys.stderr)
                 if len(missing) <= LOOKUPS_MAX:
                     from kvgossip.cli.keys.hints import note_wrong_type

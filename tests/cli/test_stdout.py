@@ -1,0 +1,73 @@
+"""A command whose output is lost prints one line and exits with 1, however stdout is buffered."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvgossip.cli.main import main
+from tests.api.served import Served
+from tests.cli.processes import TIMEOUT_S
+
+needs_dev_full = pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
+DISK_FULL = (1, "kvgossip: stdout: No space left on device\n")
+
+
+@pytest.fixture(scope="module")
+def url(served: Served) -> str:
+    url = f"http://127.0.0.1:{served.port}"
+    for key, value in (("small", "1"), ("large", "x" * 200_000)):
+        assert main(["set", key, value, "--url", url]) == 0
+    return url
+
+
+def shell(line: str, url: str, *, unbuffered: str = "", stdout: int | None = None) -> tuple[int, str]:
+    ended = subprocess.run(
+        ["sh", "-c", f'kvgossip() {{ exec "$0" -m kvgossip "$@"; }}; {line}', sys.executable],
+        input='{"op": "put", "key": "new", "value": "1"}\n',
+        stdout=stdout,
+        stderr=subprocess.PIPE,
+        text=True,
+        env={**os.environ, "PYTHONUNBUFFERED": unbuffered, "KVGOSSIP_URL": url},
+        timeout=TIMEOUT_S,
+    )
+    return ended.returncode, ended.stderr
+
+
+@needs_dev_full
+@pytest.mark.parametrize("words", ["get small", "get --help"])
+def test_a_full_disk_is_reported_when_the_buffer_is_flushed(url: str, words: str) -> None:
+    assert shell(f"kvgossip {words} >/dev/full", url) == DISK_FULL
+
+
+@pytest.mark.long
+@needs_dev_full
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        *("get large", "get small absent", "list", "status", "check", "members", "watch small", "backup -"),
+        *("batch -", "import -", "--version", "completion bash", "serve --print-config"),
+    ],
+)
+def test_every_kind_of_output_reports_a_full_disk(url: str, words: str, unbuffered: str) -> None:
+    assert shell(f"kvgossip {words} >/dev/full", url, unbuffered=unbuffered) == DISK_FULL
+
+
+def test_a_closed_stdout_fails_only_commands_that_write_to_it(url: str) -> None:
+    assert shell("kvgossip get small >&-", url) == (1, "kvgossip: stdout: Bad file descriptor\n")
+    assert shell("kvgossip list absent/ >&-", url)[0] == 0
+
+
+def test_a_short_write_is_not_mistaken_for_success(url: str, tmp_path: Path) -> None:
+    line = f"ulimit -f 1; export PYTHONDONTWRITEBYTECODE=1; kvgossip get large >'{tmp_path}/value'"
+    assert shell(line, url, unbuffered="1") == (1, "kvgossip: stdout: File too large\n")
+
+
+def test_a_pipe_without_a_reader_ends_the_command_silently(url: str) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb"):
+        assert shell("kvgossip get --help", url, stdout=writer) == (1, "")
