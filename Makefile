@@ -6,7 +6,8 @@ VENV := .venv
 BIN := $(VENV)/bin
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 # Without cached bytecode, every worker compiles the tests again, and every process that a test starts compiles the package.
-PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest $(PYTEST_FLAGS)
+# PYTHONUNBUFFERED would hide errors that users get when buffered output is flushed.
+PYTEST := PYTHONDONTWRITEBYTECODE= PYTHONUNBUFFERED= $(BIN)/python -m pytest $(PYTEST_FLAGS)
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-core test-long test-faults test-faults-long test-clients test-redis test-docker test-kubernetes test-image test-package gate format lint types generate generated seeds mutants fuzz-http fuzz-frames fuzz-paths clean

@@ -1,19 +1,64 @@
-"""Keep the garbage collector away from what pytest collects.
+"""Hooks for all suites: isolation from the host, the rules for skipping, and cheap collection."""
 
-The test modules and their items live until the end of the run. Walking them takes about a third of the
-collection phase, and every later full collection would walk them again in the middle of some test.
-"""
-
+import os
+import re
+import sys
 from collections.abc import Generator
+from contextlib import nullcontext
+from pathlib import Path
 
 import pytest
 
 from kvgossip.runtime.loop import freeze_what_started, without_collections
+from tests.isolation import clear_settings, closed_default_ports
+
+SUITES_ON_DEFAULT_PORTS = {"docker", "faults", "kubernetes"}
+"""These start nodes on the default ports of their own containers and network namespaces."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--no-skips", action="store_true", help="fail the run if any test is skipped")
+
+
+def pytest_configure() -> None:
+    clear_settings(os.environ)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from the test modules and items, which live until the run ends."""
     with without_collections():
         result = yield
         freeze_what_started()
     return result
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Avoid importing a module if ``-m 'not A and not B'`` would deselect all of its tests."""
+    expression = config.option.markexpr
+    if collection_path.match("test_*.py") and re.fullmatch(r"not \w+( and not \w+)*", expression):
+        source = collection_path.read_text(encoding="utf-8")
+        marker = re.search(r"^pytestmark = \[?pytest\.mark\.(\w+)", source, re.MULTILINE)
+        if marker and marker[1] in expression.split():
+            return True
+    return None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    is_exempt = any(marker.name in SUITES_ON_DEFAULT_PORTS for marker in item.iter_markers())
+    with nullcontext() if is_exempt else closed_default_ports():
+        return (yield)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if sys.platform != "linux" and item.get_closest_marker("linux"):
+        pytest.skip("needs Linux")
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
+    if session.config.getoption("no_skips", False) and (skipped := reporter.stats.get("skipped")):
+        for report in skipped:
+            reporter.write_line(f"--no-skips: {report.nodeid}: {report.longrepr[-1]}", red=True)
+        session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED

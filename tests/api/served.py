@@ -62,13 +62,9 @@ class Served:
         headers: dict[str, str] | None = None,
     ) -> Answer:
         """Send the target exactly as given; head and body in one piece, as most clients do."""
-        connection = HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_S)
+        connection = _SingleWriteConnection("127.0.0.1", self.port, timeout=TIMEOUT_S)
         try:
-            connection.connect()
-            is_whole = body is None or isinstance(body, bytes)
-            connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, is_whole)
             connection.request(method, target, body=body, headers=headers or {})
-            connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, False)
             answer = connection.getresponse()
             lowered = {name.lower(): value for name, value in answer.getheaders()}
             return Answer(answer.status, lowered, answer.read())
@@ -167,6 +163,21 @@ def disk_node(data_dir: Path, *, cluster: str = "kvgossip") -> Node:
         node="n1", cluster=cluster, listen="127.0.0.1:0", peer_listen="127.0.0.1:0", data_dir=data_dir
     )
     return Node(settings, log=Log(node="n1", cluster=cluster, stream=StringIO()))
+
+
+class _SingleWriteConnection(HTTPConnection):
+    """Sends the head and a body of known length in one write, where ``HTTPConnection`` makes two."""
+
+    _body = b""
+
+    def endheaders(self, message_body: object = None, *, encode_chunked: bool = False) -> None:
+        if isinstance(message_body, bytes) and not encode_chunked:
+            self._body, message_body = message_body, None
+        super().endheaders(message_body, encode_chunked=encode_chunked)
+
+    def send(self, data: bytes) -> None:
+        body, self._body = self._body, b""
+        super().send(data + body)
 
 
 def _run(loop: asyncio.AbstractEventLoop, work: Coroutine[object, object, T]) -> T:

@@ -90,6 +90,7 @@ def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, number: signal.Signa
     check_nothing_is_left(tmp_path)
 
 
+@pytest.mark.linux
 def test_a_node_that_dies_is_named(tmp_path: Path) -> None:
     with command("demo", env={"TMPDIR": str(tmp_path)}) as process:
         read_until(process, "Loading")
@@ -100,6 +101,7 @@ def test_a_node_that_dies_is_named(tmp_path: Path) -> None:
     check_nothing_is_left(tmp_path)
 
 
+@pytest.mark.linux
 def test_a_kept_cluster_runs_on_and_says_how_to_use_and_stop_it(tmp_path: Path) -> None:
     with command("demo", "--keep", env={"TMPDIR": str(tmp_path)}) as process:
         out, _ = process.communicate(timeout=STORY_TIMEOUT_S)

@@ -136,6 +136,7 @@ def test_writes_are_counted_by_result_and_requests_without_their_key() -> None:
     }
 
 
+@pytest.mark.linux
 def test_the_root_is_equal_on_nodes_that_agree_and_memory_is_told() -> None:
     with serving(memory_node()) as served:
         empty = sample(scrape(served), "kvgossip_root")

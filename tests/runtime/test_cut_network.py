@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.faults.conftest import cannot_run
+
 NAMESPACE = ("unshare", "--net", "--map-root-user")
 ROOT = Path(__file__).parents[2]
 
@@ -18,9 +20,11 @@ def can_cut() -> bool:
     return subprocess.run([*NAMESPACE, "sh", "-c", try_it], capture_output=True).returncode == 0
 
 
+@pytest.mark.linux
 @pytest.mark.long
-@pytest.mark.skipif(not can_cut(), reason="no network namespace with a packet filter is to be had here")
 def test_links_survive_a_network_that_drops_and_one_that_is_slow() -> None:
+    if not can_cut():
+        cannot_run("cannot create a network namespace with a packet filter")
     script = f"ip link set lo mtu 1500 && ip link set lo up && {sys.executable} -m tests.runtime.cut_network"
     done = subprocess.run(
         [*NAMESPACE, "sh", "-c", script], cwd=ROOT, capture_output=True, text=True, timeout=60

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip.security.whole_file import write_whole
+from tests.faults.conftest import need
+from tests.suites import long
 
 
 def test_a_new_file_is_for_its_owner_alone(tmp_path: Path) -> None:
@@ -16,11 +18,13 @@ def test_a_new_file_is_for_its_owner_alone(tmp_path: Path) -> None:
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_a_file_keeps_its_mode_its_owner_and_its_link(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_other_owner", [False, long(True)])
+def test_a_file_keeps_its_mode_its_owner_and_its_link(tmp_path: Path, has_other_owner: bool) -> None:
     path, link = tmp_path / "accounts", tmp_path / "link"
     path.write_text("")
     path.chmod(0o640)
-    if not os.geteuid():
+    if has_other_owner:
+        need(root=True)
         os.chown(path, 1234, 1235)
     owner = path.stat().st_uid, path.stat().st_gid
     link.symlink_to("accounts")

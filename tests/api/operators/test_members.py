@@ -97,6 +97,7 @@ def one() -> Iterator[Served]:
         yield served
 
 
+@pytest.mark.linux
 def test_a_member_is_shown_with_all_that_is_known_of_it(one: Served) -> None:
     with joined(one, zone="east", tag=("rack=a",)):
         until(lambda: members_of(one)["n2"]["round_trip_ms"] is not None)

@@ -244,6 +244,7 @@ def test_what_is_no_request_is_answered_if_web_pages_are_allowed_too(
     assert not caplog.records
 
 
+@pytest.mark.linux
 def test_many_clients_may_connect_at_once(served: Served) -> None:
     """Linux tells the length of the queue of a listening socket where others have the selective ACKs."""
     listening = served.api._listening

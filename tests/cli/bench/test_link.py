@@ -58,6 +58,7 @@ def test_only_connections_between_the_sides_use_the_link_and_all_share_it(
     assert len(limited) == crossings
 
 
+@pytest.mark.linux
 def test_the_caller_is_identified_by_its_source_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         with socket.create_connection(server.getsockname()) as caller:

@@ -15,6 +15,7 @@ from tests.cli.test_demo import check_nothing_is_left
 RUN_TIMEOUT_S = 300
 
 
+@pytest.mark.linux
 @pytest.mark.long
 def test_the_differences_cross_the_emulated_link_compressed(tmp_path: Path) -> None:
     size = ("--nodes", 3, "--keys", 600, "--differences", 600, "--duration", "8s")
@@ -31,6 +32,7 @@ def test_the_differences_cross_the_emulated_link_compressed(tmp_path: Path) -> N
     check_nothing_is_left(tmp_path)
 
 
+@pytest.mark.linux
 @pytest.mark.long
 @pytest.mark.parametrize(("number", "step"), [(signal.SIGINT, "Starting"), (signal.SIGTERM, "Changing")])
 def test_an_interrupted_run_leaves_nothing(tmp_path: Path, number: signal.Signals, step: str) -> None:

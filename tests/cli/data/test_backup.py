@@ -211,12 +211,14 @@ def test_a_pipe_by_the_name_that_a_shell_gives_it_is_written(run: Run) -> None:
     assert code == ExitCode.OK
 
 
+@pytest.mark.linux
 def test_a_full_disk_is_named_and_leaves_no_file(run: Run, served: Served, capsys: Captured) -> None:
     """/dev/full takes no byte, like a disk without space."""
     assert run("backup", "/dev/full") == ExitCode.FAILURE
     assert "No space left on device" in capsys.readouterr().err
 
 
+@pytest.mark.linux
 def test_stdout_on_a_full_disk_is_named_too(served: Served) -> None:
     command = [sys.executable, "-m", "kvgossip", "backup", "-", "--url", f"http://127.0.0.1:{served.port}"]
     with open("/dev/full", "wb") as full:

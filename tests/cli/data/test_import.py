@@ -165,6 +165,7 @@ def test_an_export_that_never_began_is_no_empty_one(served: Served, export: Expo
     assert take(served, b"") == ExitCode.FAILURE
 
 
+@pytest.mark.linux
 def test_an_export_to_a_full_disk_fails(served: Served) -> None:
     """/dev/full takes no byte, like a disk without space."""
     with Path("/dev/full").open("wb") as full:

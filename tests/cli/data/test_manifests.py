@@ -154,6 +154,7 @@ def limit_resources() -> None:
     resource.setrlimit(resource.RLIMIT_CPU, (20, 20))
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("what", [what if what == "lists" else long(what) for what in BOMBS])
 def test_a_yaml_bomb_is_refused_in_bounded_memory_and_time(served: Served, what: str) -> None:
     make, said = BOMBS[what]

@@ -2,7 +2,6 @@
 
 import os
 import resource
-import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -12,6 +11,7 @@ from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, Load, check_kept, converged, members, status, until
+from tests.faults.conftest import need
 
 pytestmark = pytest.mark.long
 
@@ -45,11 +45,11 @@ def heed_permissions(node: NodeProcess) -> None:
     """Start ``node`` so that permissions count for it, even if root runs the tests."""
     if os.geteuid() != 0:
         return
-    if shutil.which("setpriv") is None:
-        pytest.skip("NOT TESTED: missing permissions. As root this needs setpriv")
+    need("setpriv")
     node.command = ["setpriv", "--bounding-set=-dac_override", *node.command]
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize(
     ("trouble", "named"),
     [(no_permission, "Permission denied"), (no_more_files, "Too many open files")],

@@ -3,7 +3,6 @@
 import os
 import signal
 import socket
-import sys
 import time
 from pathlib import Path
 
@@ -57,7 +56,7 @@ def test_a_signal_stops_it_in_order_and_nothing_is_lost(
         assert capfd.readouterr().out == "kept"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a nice value for each thread")
+@pytest.mark.linux
 def test_flushes_and_compactions_alone_run_at_a_lower_priority(tmp_path: Path) -> None:
     with command("serve", *ANYWHERE, "--data-dir", tmp_path / "data") as process:
         read_until(process, " is ready: ")

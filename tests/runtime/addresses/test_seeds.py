@@ -151,6 +151,7 @@ def test_a_name_that_the_start_has_looked_up_is_asked_by_its_address(resolve: Re
     run(main())
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("stale", [None, long(["127.0.0.2"])], ids=["unresolved", "only itself"])
 def test_an_empty_node_that_waits_for_its_seeds_is_unready_until_dns_leads_to_the_data(
     resolve: Resolve, stale: list[str] | None

@@ -2,7 +2,6 @@
 
 import errno
 import socket
-import sys
 
 import pytest
 
@@ -15,7 +14,6 @@ from kvgossip.runtime.loop import run
 from tests.runtime.peers import Peer, until
 
 LAN = PathSample(round_trip_s=0.0005, min_round_trip_s=0.0001, bytes_acked=0, has_unsent=False, sending_s=0.0)
-only_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports on a connection")
 
 
 @pytest.mark.parametrize(
@@ -96,7 +94,7 @@ def test_an_open_link_follows_its_path(
     run(main())
 
 
-@only_linux
+@pytest.mark.linux
 def test_the_kernel_switches_the_algorithm_or_says_why_not() -> None:
     with socket.socket() as sock:
         assert tcp.set_congestion_control(sock, "reno") == ""
@@ -104,7 +102,7 @@ def test_the_kernel_switches_the_algorithm_or_says_why_not() -> None:
         assert "modprobe tcp_absent" in tcp.set_congestion_control(sock, "absent")
 
 
-@only_linux
+@pytest.mark.linux
 def test_a_forbidden_algorithm_names_the_sysctl() -> None:
     class Forbidding(socket.socket):
         def setsockopt(self, *given: object) -> None:

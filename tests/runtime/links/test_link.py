@@ -212,7 +212,7 @@ def test_a_frame_of_the_greatest_size_passes_and_a_larger_one_ends_the_link() ->
     run_with_two(main)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports acknowledgements")
+@pytest.mark.linux
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("is_reply", [True, False])
 def test_a_short_reply_needs_no_ping(monkeypatch: pytest.MonkeyPatch, is_reply: bool) -> None:

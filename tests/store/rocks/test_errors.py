@@ -25,6 +25,7 @@ from kvgossip.store.rocks import space as rocks_space
 from kvgossip.store.rocks import store as rocks
 from kvgossip.store.rocks.opening import Database
 from kvgossip.store.rocks.store import RocksStore
+from tests.faults.conftest import cannot_run, need
 from tests.store.rows import SEED, change, key, put
 
 MANY = 1 << 30
@@ -235,11 +236,10 @@ def test_another_volume_in_place_of_the_database_is_not_written_to(
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 96 MiB, in memory."""
-    if os.geteuid() != 0:
-        pytest.skip("NOT TESTED: a full disk. Mounting a small file system needs root")
+    need("mount", root=True)
     mount = ["mount", "-t", "tmpfs", "-o", "size=96m", "tmpfs", str(tmp_path)]
     if subprocess.run(mount, capture_output=True).returncode:
-        pytest.skip("NOT TESTED: a full disk. This machine does not let root mount a tmpfs")
+        cannot_run("this machine does not let root mount a tmpfs")
     yield tmp_path
     subprocess.run(["umount", "-l", str(tmp_path)], check=True)
 
@@ -259,6 +259,8 @@ def fill(disk: Path, *, leave_bytes: int = 0) -> Path:
     return filler
 
 
+@pytest.mark.long
+@pytest.mark.linux
 def test_a_full_disk_refuses_writes_and_recovers(small_disk: Path) -> None:
     store = RocksStore(small_disk / "data", SEED)
     put(store, a=b"1")
@@ -272,6 +274,8 @@ def test_a_full_disk_refuses_writes_and_recovers(small_disk: Path) -> None:
     store.close()
 
 
+@pytest.mark.long
+@pytest.mark.linux
 def test_a_disk_that_fills_up_under_the_database_loses_no_batch(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -302,6 +306,8 @@ def test_a_disk_that_fills_up_under_the_database_loses_no_batch(
     again.close()
 
 
+@pytest.mark.long
+@pytest.mark.linux
 def test_a_start_on_a_full_disk_reads_and_writes_once_there_is_space(small_disk: Path) -> None:
     store = RocksStore(small_disk / "data", SEED)
     put(store, a=b"1")
@@ -321,6 +327,8 @@ def test_a_start_on_a_full_disk_reads_and_writes_once_there_is_space(small_disk:
     store.close()
 
 
+@pytest.mark.long
+@pytest.mark.linux
 def test_a_start_on_a_full_disk_shows_no_row_that_it_cannot_sync(
     small_disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -341,6 +349,8 @@ def test_a_start_on_a_full_disk_shows_no_row_that_it_cannot_sync(
     assert [Path(name).suffix for name in synced] == [".log"]
 
 
+@pytest.mark.long
+@pytest.mark.linux
 def test_a_new_directory_on_a_full_disk_is_refused(small_disk: Path) -> None:
     (small_disk / "data").mkdir()
     fill(small_disk)
