@@ -17,6 +17,8 @@ Proof of life is any frame from the target itself, or a helper's ack. A helper t
 a nack. So the asking node knows whether the target is silent or it is deaf itself (Lifeguard 2017, IV.A). A
 failed probe blames nobody if the member's history is long enough and says that it is not late yet.
 
+Random helpers are of little use without a full mesh, so a second round follows (``bridges.py``).
+
 In a large cluster a newcomer has to open dozens of links at once, and answers late. A suspicion of it would
 be news for all, and cost more links. So there a member that this node has never heard is probed several
 times before it is blamed. Whoever has heard it, or a suspicion of it, still blames it at once.
@@ -29,6 +31,7 @@ from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.protocol.members.bridges import Bridges
 from kvgossip.protocol.members.local_health import LocalHealth
 from kvgossip.protocol.members.member_table import MemberTable, TrackedMember, claim_about
 from kvgossip.protocol.outbox import Outbox
@@ -61,6 +64,8 @@ class Probe:
     deadline_ms: int
     helpers: tuple[Address, ...] = ()
     nack_count: int = 0
+    second_round_ms: int | None = None
+    """When to ask further helpers; None if there are none, or they have been asked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +98,7 @@ class Probing:
         self._rng = rng
         self._outbox = outbox
         self._choose_helpers = choose_helpers
+        self._bridges = Bridges(table, tuning)
         self._near_order: list[ReplicaId] = []
         self._far_order: list[ReplicaId] = []
         self._watches = False
@@ -138,6 +144,7 @@ class Probing:
         if relayed is not None:
             self._outbox.send(relayed.asker, Ack(relayed.sequence, self._table.fingerprint))
             return
+        self._bridges.handle_ack(sender, ack.sequence)
         timed, probe = self._timed, self._probe
         if timed is not None and ack.sequence == timed.sequence and sender == timed.address:
             self._timed = None
@@ -166,7 +173,9 @@ class Probing:
         self._answer_askers(now_ms)
         probe, blamed = self._probe, None
         if probe is not None and now_ms >= probe.indirect_ms and not probe.helpers:
-            self._ask_helpers(probe)
+            self._ask_helpers(probe, now_ms)
+        if probe is not None and probe.second_round_ms is not None and now_ms >= probe.second_round_ms:
+            self._ask_more_helpers(probe, now_ms)
         if probe is not None and now_ms >= probe.deadline_ms:
             self._probe = None
             blamed = self._judge(probe, now_ms)
@@ -176,7 +185,11 @@ class Probing:
 
     def ask(self, target: TrackedMember) -> None:
         """Ping a member outside of its turn. Any frame from it is an answer."""
-        self._ping(target, self._next_sequence())
+        sequence = self._next_sequence()
+        self._ping(target, sequence)
+        if target.suspicion is not None:  # a bridge's ack starts the table sync that brings the refutation
+            for address in self._bridges.known([target.member.peer])[:1]:
+                self._outbox.send(address, PingReq(sequence, target.member.replica))
 
     def excuse(self) -> None:
         """This node stood still: give up its probe, because what it did not hear says nothing."""
@@ -191,6 +204,8 @@ class Probing:
             due.append(self._probe.deadline_ms)
             if not self._probe.helpers:
                 due.append(self._probe.indirect_ms)
+            elif self._probe.second_round_ms is not None:
+                due.append(self._probe.second_round_ms)
         return min(due)
 
     # -- the probe
@@ -279,13 +294,38 @@ class Probing:
                     late = (phi, peer)
         return None if late is None else late[1]
 
-    def _ask_helpers(self, probe: Probe) -> None:
+    def _ask_helpers(self, probe: Probe, now_ms: int) -> None:
         helpers = [p.member.peer for p in self._choose_helpers(self._tuning.probe_helpers, probe.target)]
+        helpers += self._bridges.known([probe.address, *helpers])
+        if helpers and len(helpers) < self._table.present_count - 2:
+            nacked_ms = now_ms + self._tuning.probe_timeout_ms * 9 // 8
+            probe.second_round_ms = min(nacked_ms, probe.deadline_ms)
         probe.helpers = tuple(helpers) or (probe.address,)
         for address in helpers:
             self._outbox.send(address, PingReq(probe.sequence, probe.target))
         if not helpers:  # nobody to ask: ask the target once more
             self._outbox.send(probe.address, Ping(probe.sequence, probe.target))
+
+    def _ask_more_helpers(self, probe: Probe, now_ms: int) -> None:
+        """Start the second round.
+
+        If every helper has sent a nack, the target is most likely dead. The round then does not delay the
+        verdict, and a large cluster skips it.
+        """
+        probe.second_round_ms = None
+        target = self._table.peers.get(probe.target)
+        is_large = self._table.present_count > LARGE_CLUSTER
+        is_unanimous = probe.nack_count >= len(probe.helpers)
+        if target is None or target.suspicion is not None:
+            return
+        if is_large and is_unanimous and not self._is_far(target):
+            return
+        excluded = (probe.address, *probe.helpers)
+        helpers = self._bridges.search(probe.sequence, target, excluded, now_ms, only_heard=is_large)
+        for address in helpers:
+            self._outbox.send(address, PingReq(probe.sequence, probe.target))
+        if helpers and not is_unanimous:
+            probe.deadline_ms = max(probe.deadline_ms, now_ms + self._timeout_ms(target))
 
     def _judge(self, probe: Probe, now_ms: int) -> ReplicaId | None:
         self.failed_count += 1
