@@ -37,7 +37,7 @@ it omits writes that the node has; it never claims a write that the node lacks."
 
 WIRE_VERSION = 1
 """The version of the protocol between nodes. Nodes with different ones refuse each other."""
-FEATURES = 6
+FEATURES = 7
 """What this release understands, as a number that grows. Each node tells it as ``wire_version`` of its member
 record. Release 0.3.0, the oldest that can connect, tells 5. It is sent nothing that it would refuse."""
 TYPES_SINCE = 5
@@ -56,6 +56,8 @@ PACING_SINCE = 6
 the bandwidth limit of its peers."""
 HISTORY_SINCE = 6
 """A node with at least this feature level stores history records, policies and purge markers."""
+RELAYS_SINCE = 7
+"""A node with at least this feature level relays writes between zones that cannot reach each other."""
 REPAIR_BYTES_PER_S_MIN = 1_000
 """The lowest bandwidth limit for repair. Below it, keeping a round alive would take much of the limit."""
 REPAIR_BYTES_PER_S_MAX = 10**12

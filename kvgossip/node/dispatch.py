@@ -110,6 +110,8 @@ class Dispatch:
                 self._machines.leaving.handle_told(sender, message)
             case m.GatewayAsk() | m.GatewayAnswer():
                 self._exchanges.zones.receive(sender, message, now_ms)
+            case m.RouteAsk() | m.RouteAnswer():
+                self._spreading.handle_route(sender, message, now_ms)
             case m.WriterAsk():
                 self._machines.proof.handle_ask(sender, message)
             case m.WriterAnswer():
@@ -130,5 +132,5 @@ class Dispatch:
             if not push.entries:
                 return
         if self._machines.admission.can_merge():
-            origin, corrected = RumorOrigin(push.sequence, push.note), self._clock.corrected(now)
+            origin, corrected = RumorOrigin.of(push), self._clock.corrected(now)
             self._merging.begin(sender, origin, push.entries, push.offers, corrected, push.overtaken)

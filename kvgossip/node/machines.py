@@ -111,7 +111,9 @@ class Machines:
         self.repair_limits = limits = RepairLimits(tuning.repair_bytes_per_s, peers.shares_zone)
         load_hot = partial(self._load_hot, tuning.rumor_inline_bytes_max)
         self.rumors = rumors = RumorMonger(tuning, rng, outbox, load_hot)
-        across = ZoneSender(tuning, outbox, partial(self._load_hot, tuning.inline_bytes_max))
+        across = ZoneSender(
+            tuning, outbox, partial(self._load_hot, tuning.inline_bytes_max), partial(self._load_hot, 0)
+        )
         self.spreading = spreading = Spreading(
             table, rumors, across, outbox, tuning, identity.start_number, limits.is_limited
         )

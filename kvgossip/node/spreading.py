@@ -6,8 +6,8 @@ rumor: writes in other clusters, large entries, and what came from a peer. But n
 a peer is held back until that one says that all have it.
 
 Gossip stays within a zone. The node that accepts a write also sends it to one node in each other zone, which
-gossips it there as if it were its own. Nobody else sends it across, except for updates from a node of release
-0.3.0, which relies on its peers to do that.
+gossips it there as if it were its own. Nobody else sends it across, unless the writer asks it to relay the
+write to zones that it cannot reach, or runs release 0.3.0, which relies on its peers to do that.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -33,7 +33,7 @@ from kvgossip.protocol.missed import HEALING_MS
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.rumor import RumorMonger
 from kvgossip.protocol.write_log import LOG_SEQUENCES, LogPeer, WriteLog
-from kvgossip.wire.messages import MISSED_NOTE, NOT_ALL, Carried, LogNote, RumorAnswer
+from kvgossip.wire.messages import MISSED_NOTE, NOT_ALL, Carried, LogNote, RouteAnswer, RouteAsk, RumorAnswer
 
 _News = tuple[Key, int, StagedRow | None]
 """A key, the digest of its version, and the row that was committed for the key."""
@@ -150,6 +150,10 @@ class Spreading:
             return
         if self._zones.far:
             self._spread_among_zones(job.sender, news, now_ms)
+            if isinstance(origin, RumorOrigin) and origin.relay_to:
+                trails = {key: _trail_of(row, digest) for key, digest, row in news}
+                updates = [(key, trails.get(key, NO_TRAIL)) for key in origin.relayed_keys]
+                self._across.forward(job.sender, origin.relay_to, updates, now_ms)
             return
         for key, digest, row in news:
             self._rumors.make_hot(key, digest, job.sender, now_ms, _trail_of(row, digest))
@@ -214,6 +218,12 @@ class Spreading:
             self._across.handle_answer(sender, answer, now_ms)
         else:
             self._rumors.handle_answer(sender, answer, now_ms)
+
+    def handle_route(self, sender: Address, message: RouteAsk | RouteAnswer, now_ms: int) -> None:
+        if isinstance(message, RouteAsk):
+            self._across.handle_route_ask(sender, message, now_ms)
+        else:
+            self._across.handle_route_answer(sender, message, now_ms)
 
     def handle_heard(self, sender: Address, now_ms: int) -> bool:
         """Any frame came from ``sender``. True if it had been left out."""

@@ -18,6 +18,8 @@ KINDS: dict[type, str] = {
     m.RumorPush: "rumor",
     m.RumorAnswer: "rumor",
     m.RumorPull: "rumor",
+    m.RouteAsk: "rumor",
+    m.RouteAnswer: "rumor",
     m.ChunkAsk: "transfer",
     m.Chunk: "transfer",
     m.RootAsk: "check",

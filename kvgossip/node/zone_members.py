@@ -1,6 +1,6 @@
 """Derives the zone map, which replication between zones works with, from the membership table."""
 
-from kvgossip.config import GATEWAYS_SINCE
+from kvgossip.config import GATEWAYS_SINCE, RELAYS_SINCE
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
 from kvgossip.protocol.gateways.zone_map import ZoneMap, ZoneMember
 from kvgossip.protocol.members.member_table import MemberTable
@@ -23,4 +23,5 @@ def as_zone_member(member: Member, *, is_live: bool = True) -> ZoneMember:
         is_bootstrapped=STARTING not in member.troubles and DATA_INCOMPLETE not in member.troubles,
         is_healthy=not member.troubles,
         knows_gateways=member.features >= GATEWAYS_SINCE,
+        can_relay=member.features >= RELAYS_SINCE,
     )

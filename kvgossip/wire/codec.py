@@ -376,6 +376,7 @@ _tag = _array(lambda key, value: (key, value), (_text(TAG_KEY_CHARS_MAX), _text(
 _name = _text(NODE_NAME_CHARS_MAX)
 _address = _text(ADDRESS_CHARS_MAX)
 _zone = _text(ZONE_CHARS_MAX)
+_zones = _many(_zone)
 _tags = _many(_tag, items_max=TAGS_MAX)
 _troubles = _many(_text(TROUBLE_CHARS_MAX), items_max=TROUBLES_MAX)
 _load = _record(Load, (_number,) * 5)
@@ -440,7 +441,18 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
     (11, m.MemberAck, (_digests, _members, _claims, _asked, _flag)),
     (12, m.MemberAck2, (_members, _claims)),
     (13, m.MemberNews, (_members, _claims)),
-    (20, m.RumorPush, (_u64, _entries, _offers, _appended(_overtaken, ()), _appended(_log_note, None))),
+    (
+        20,
+        m.RumorPush,
+        (
+            _u64,
+            _entries,
+            _offers,
+            _appended(_overtaken, ()),
+            _appended(_log_note, None),
+            _appended(_zones, ()),
+        ),
+    ),
     (21, m.RumorAnswer, (_u64, _any_blob)),
     (22, m.RumorPull, ()),
     (30, m.ChunkAsk, (_key, _u128, _size)),
@@ -474,6 +486,8 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
     (84, m.GatewayAsk, (_zone, _u32)),
     (85, m.GatewayAnswer, (_zone, _enum(m.GatewayOutcome, "an outcome of a gateway"))),
     (86, m.RangeAsk, (_u64, _dot, _uint(WRITE_WAIT_MS_MAX), _u64)),
+    (87, m.RouteAsk, (_zone,)),
+    (88, m.RouteAnswer, (_zone, _flag)),
 )
 
 _VERSION = bytes([WIRE_VERSION])

@@ -243,13 +243,17 @@ From ``BACKLOG_SINCE`` on, this note may have a ``wait_ms``: more such writes fo
 
 @dataclass(frozen=True, slots=True)
 class RumorPush:
-    """Hot versions. Answered once they are durable; one that has only a ``note`` is not."""
+    """Hot versions. Answered once they are durable; one that has only a ``note`` is not.
+
+    ``relay_to``: the zones to which the receiver should forward them (from ``RELAYS_SINCE`` on).
+    """
 
     sequence: int
     entries: tuple[Carried, ...]
     offers: tuple[Offer, ...]
     overtaken: tuple[Overtaken, ...] = ()
     note: LogNote | None = None
+    relay_to: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -651,6 +655,21 @@ class GatewayAnswer:
     outcome: GatewayOutcome
 
 
+@dataclass(frozen=True, slots=True)
+class RouteAsk:
+    """Asks whether the receiver can relay writes to ``zone``. It responds once it has reached that zone."""
+
+    zone: str
+
+
+@dataclass(frozen=True, slots=True)
+class RouteAnswer:
+    """Confirms a ``RouteAsk``, or reports that the sender could not relay a push to ``zone``."""
+
+    zone: str
+    is_reachable: bool
+
+
 # -- aggregates (push-sum: Kempe, Dobra, Gehrke 2003) ----------------------------------------------------
 
 
@@ -710,6 +729,8 @@ Message = (
     | HandoverTold
     | GatewayAsk
     | GatewayAnswer
+    | RouteAsk
+    | RouteAnswer
     | WriterAsk
     | WriterAnswer
     | FrontierMessage

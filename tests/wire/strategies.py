@@ -166,6 +166,7 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         tuples_of(carried),
         tuples_of(offers),
         note=st.none() | st.builds(m.LogNote, u64, u64, u64, st.integers(0, 2**32 - 1)),
+        relay_to=tuples_of(st.text(max_size=8)),
     ),
     m.RumorAnswer: st.builds(m.RumorAnswer, u64, blobs),
     m.RumorPull: st.builds(m.RumorPull),
@@ -199,6 +200,8 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
     m.WriteAsk: st.builds(m.WriteAsk, u64, dots, st.integers(0, codec.WRITE_WAIT_MS_MAX)),
     m.GatewayAsk: st.builds(m.GatewayAsk, st.text(max_size=8), u32),
     m.GatewayAnswer: st.builds(m.GatewayAnswer, st.text(max_size=8), st.sampled_from(m.GatewayOutcome)),
+    m.RouteAsk: st.builds(m.RouteAsk, st.text(max_size=8)),
+    m.RouteAnswer: st.builds(m.RouteAnswer, st.text(max_size=8), st.booleans()),
     m.HandoverAsk: st.just(m.HandoverAsk()),
     m.HandoverTold: st.builds(
         m.HandoverTold, st.integers(0, 2**32 - 1), st.booleans(), st.binary(max_size=40)

@@ -6,7 +6,7 @@ from kvgossip.model.clock import NodeClock
 from kvgossip.model.frontier import NO_FRONTIER
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.verdict import ALIVE
-from kvgossip.wire.messages import LogNote
+from kvgossip.wire.messages import LogNote, RumorPush
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,6 +15,16 @@ class RumorOrigin:
 
     sequence: int
     note: LogNote | None = None
+    relay_to: tuple[str, ...] = ()
+    relayed_keys: tuple[Key, ...] = ()
+    """The keys of the push in the order of its items, if they are to be forwarded to ``relay_to``."""
+
+    @classmethod
+    def of(cls, push: RumorPush) -> "RumorOrigin":
+        if not push.relay_to:
+            return cls(push.sequence, push.note)
+        keys = [entry.key for entry in push.entries] + [offer.key for offer in push.offers]
+        return cls(push.sequence, push.note, push.relay_to, tuple(keys))
 
 
 @dataclass(frozen=True, slots=True)

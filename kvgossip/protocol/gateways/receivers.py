@@ -85,6 +85,10 @@ class Receivers:
             wait_ms = 0 if sender == probing.failed else self._tuning.rumor_interval_ms
             probing.deadline_ms = min(probing.deadline_ms, now_ms + wait_ms)
 
+    def stop_probing(self) -> None:
+        """A relay has taken over, so no verdict is needed."""
+        self._probing = None
+
     def handle_heard(self) -> bool:
         """A frame has arrived from the zone. True if it was unreachable."""
         was_unreachable, self.is_unreachable = self.is_unreachable, False

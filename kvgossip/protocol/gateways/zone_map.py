@@ -23,6 +23,8 @@ class ZoneMember:
     """It announces no health problem, such as a full disk or a shutdown."""
     knows_gateways: bool = True
     """False for release 0.3.0 and earlier."""
+    can_relay: bool = True
+    """False for release 0.4.0 and earlier."""
 
     @property
     def rank(self) -> tuple[bool, bool, bool, Address]:

@@ -6,7 +6,7 @@ send it twice, once in that round and once in a push.
 
 Under faults no number is promised, because a push is repeated until it is acknowledged. What always holds is
 that gossip stays within its zone: a node pushes a key into another zone only if it has written that key, or
-has been sent it by anti-entropy.
+has been sent it by anti-entropy, or was asked to relay it to that zone.
 """
 
 from collections import Counter
@@ -38,6 +38,7 @@ class WritesCrossOnce(Checker):
     def __init__(self, history: History, ledger: Ledger) -> None:
         super().__init__(history, ledger)
         self._may_push: set[tuple[str, Key]] = set()
+        self._may_relay: set[tuple[str, Key, str]] = set()
         self._steady: dict[Value, _SteadyWrite] = {}
 
     @property
@@ -56,6 +57,8 @@ class WritesCrossOnce(Checker):
         is_push, is_crossing = contents.name == RumorPush.__name__, zones[node] != zones[to]
         if not is_push:
             self._may_push.update((to, key) for key, _ in (*contents.entries, *contents.digests))
+        for zone in contents.relay_to:
+            self._may_relay.update((to, key, zone) for key, _ in (*contents.entries, *contents.digests))
         for key, entry in contents.entries:
             if is_push and is_crossing:
                 self._check_sender(node, key, to)
@@ -66,7 +69,7 @@ class WritesCrossOnce(Checker):
                     self._count_copy(write, zones[node], zones[to], f"{node} sends {value.body!r} to {to}")
 
     def _check_sender(self, node: str, key: Key, to: str) -> None:
-        if (node, key) in self._may_push:
+        if (node, key) in self._may_push or (node, key, self._ledger.zones[to]) in self._may_relay:
             return
         if not any(operation.node == node for operation in self._history.of_key(key)):
             raise self.fail(

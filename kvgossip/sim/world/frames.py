@@ -27,6 +27,8 @@ class FrameContents:
     heard_of: tuple[Dot, ...] = ()
     """Dots that the sender says exist."""
     answer: m.RumorAnswer | None = None
+    relay_to: tuple[str, ...] = ()
+    """The zones to which the receiver is asked to forward the entries."""
 
 
 def read_frame(ledger: Ledger, data: bytes) -> FrameContents:
@@ -42,7 +44,8 @@ def read_frame(ledger: Ledger, data: bytes) -> FrameContents:
             )
             digests = tuple((offer.key, offer.digest) for offer in message.offers)
             dots = tuple(dot for offer in message.offers for dot in offer.dots)
-            return FrameContents(name, entries=entries, digests=digests, dots=dots)
+            relay_to = message.relay_to if isinstance(message, m.RumorPush) else ()
+            return FrameContents(name, entries=entries, digests=digests, dots=dots, relay_to=relay_to)
         case m.RumorAnswer():
             return FrameContents(name, answer=message)
         case m.Chunk():

@@ -21,10 +21,19 @@ DELAY_MS = 75
 class Sites:
     """A node's zone is the letter in its name, such as ``b`` for ``b2``. Nodes named ``n...`` have none."""
 
-    def __init__(self, names: str, *, tuning: Tuning | None = None, bytes_per_ms: int = 1_250) -> None:
+    def __init__(
+        self,
+        names: str,
+        *,
+        tuning: Tuning | None = None,
+        bytes_per_ms: int = 1_250,
+        delay_ms: int = DELAY_MS,
+        cuts: Iterable[tuple[str, str]] = (),
+    ) -> None:
         self.ms = 0
         self.hands: dict[str, Hand] = {}
-        self.cuts: set[tuple[str, str]] = set()
+        self.cuts: set[tuple[str, str]] = set(cuts)
+        self.delay_ms = delay_ms
         self.drops: Callable[[str, str, str], bool] = lambda sender, receiver, name: False
         """Whether a message, given by the name of its type, is lost."""
         self.entries: Counter[str] = Counter()
@@ -135,7 +144,7 @@ class Sites:
             for queue in [(*line, lane) for lane in Lane if lane >= send.lane]:
                 begins_ms = max(self._free_ms.get(queue, 0), self.ms)
                 self._free_ms[queue] = begins_ms + len(send.data) / self.bytes_per_ms
-            at_ms = DELAY_MS + int(self._free_ms[*line, send.lane])
+            at_ms = self.delay_ms + int(self._free_ms[*line, send.lane])
         heapq.heappush(self._frames, (at_ms, next(self._order), sender, receiver, send.data))
         return at_ms
 
