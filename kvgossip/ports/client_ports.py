@@ -2,43 +2,51 @@
 
 import asyncio
 import socket
+from collections.abc import Awaitable, Callable
 
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.links.websocket import bind
 from kvgossip.runtime.listening.listener import ClientListener
 from kvgossip.runtime.node import Node
 
+_Start = Callable[[Node, socket.socket], Awaitable[ClientListener]]
+
 
 class ClientPorts:
-    """``http`` is the address for HTTP clients, or None for no port. Raises ``OSError``."""
+    """``http`` is the address for HTTP clients, or None for no port. Raises ``OSError``.
+
+    A front end is imported when its port is bound. Once the node runs, an import would stall its event loop.
+    """
 
     def __init__(self, http: str | None) -> None:
-        self._http = None if http is None else bind(Endpoint.parse(http))
-        self._redis: socket.socket | None = None
-        self.http_bound = None if self._http is None else Endpoint.of(self._http)
+        self._front_ends: dict[socket.socket, _Start] = {}
+        self.http_bound: Endpoint | None = None
         self.redis_bound: Endpoint | None = None
         self._listeners: list[ClientListener] = []
+        if http is not None:
+            from kvgossip.api.server import start_api
+
+            self.http_bound = self._bind(http, start_api)
 
     def bind_redis(self, address: str | None) -> None:
         """Add the port for Redis clients, unless ``address`` is None. Raises ``OSError``."""
         if address is not None:
-            self._redis = bind(Endpoint.parse(address))
-            self.redis_bound = Endpoint.of(self._redis)
-
-    async def serve(self, node: Node) -> None:
-        """A front end is imported only if its port is open."""
-        if self._http is not None:
-            from kvgossip.api.server import start_api
-
-            self._listeners.append(await start_api(node, self._http))
-        if self._redis is not None:
             from kvgossip.resp.server import start_redis
 
-            self._listeners.append(await start_redis(node, self._redis))
+            self.redis_bound = self._bind(address, start_redis)
+
+    async def serve(self, node: Node) -> None:
+        for sock, start in self._front_ends.items():
+            self._listeners.append(await start(node, sock))
 
     async def close(self) -> None:
         """Let the requests in flight finish, and close all connections."""
         listeners, self._listeners = self._listeners, []
         await asyncio.gather(*[listener.close() for listener in listeners])
-        for sock in filter(None, (self._http, self._redis)):
+        for sock in self._front_ends:
             sock.close()
+
+    def _bind(self, address: str, start: _Start) -> Endpoint:
+        sock = bind(Endpoint.parse(address))
+        self._front_ends[sock] = start
+        return Endpoint.of(sock)
