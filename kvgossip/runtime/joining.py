@@ -49,6 +49,16 @@ class Joining:
         named = [(address, (address,), "") for address in self._asked]
         return report([*lookups, *named], self._last_answer)
 
+    def unreached_seeds(self) -> list[str]:
+        """The configured seeds, other than this node, at which no peer has been reached since the start."""
+        lookups = self._seeds.lookups()
+        return [
+            name
+            for (name, found, _), status in zip(lookups, report(lookups, self._last_answer), strict=True)
+            if status.answer.state is not SeedState.ITSELF
+            and not any(self._last_answer(address).was_reached for address in (Address(name), *found))
+        ]
+
     def seed_at(self, address: Address) -> str | None:
         """The seed, or the node that an operator has named, that leads to ``address``; None if none does."""
         if address in self._asked:

@@ -265,6 +265,10 @@ class Node(ClientWrites):
         """The seeds, and the last answer of each."""
         return self._joining.report()
 
+    def unreached_seeds(self) -> list[str]:
+        """The configured seeds at which no peer has been reached since the start."""
+        return self._joining.unreached_seeds()
+
     @property
     def has_joined(self) -> bool:
         """False while this node has seeds, and none takes it in, or while most members refuse it."""

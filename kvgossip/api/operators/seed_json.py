@@ -12,4 +12,9 @@ def joined_json(node: Node) -> dict[str, Json]:
         {"seed": status.seed, "state": status.answer.state.value, "reason": status.answer.reason}
         for status in node.seeds()
     ]
-    return {"has_joined": node.has_joined, "refused_because": node.refused_because, "seeds": seeds}
+    return {
+        "has_joined": node.has_joined,
+        "refused_because": node.refused_because,
+        "seeds": seeds,
+        "unreached_seeds": list(node.unreached_seeds()),
+    }

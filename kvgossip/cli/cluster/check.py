@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.cluster import member_cells as cells
-from kvgossip.cli.cluster.joined import why_alone
+from kvgossip.cli.cluster.joined import unreached_seeds_warning, why_alone
 from kvgossip.cli.cluster.retirement import lasting
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, positive_count, timeout_s
 from kvgossip.cli.terminal.duration import duration
@@ -61,7 +61,7 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.output import escape, print_json, print_rows
+    from kvgossip.cli.terminal.output import escape, note, print_json, print_rows
 
     started_s = time.monotonic()
     try:
@@ -75,6 +75,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     waited_s = time.monotonic() - started_s
     members = checked["members"]
     code = ExitCode.OK if checked["converged"] else ExitCode.UNHEALTHY
+    if warning := unreached_seeds_warning(checked):
+        note(warning)
     if arguments.output == "json":
         print_json({**checked, "waited_ms": round(waited_s * 1_000)} if arguments.wait else checked)
         return code

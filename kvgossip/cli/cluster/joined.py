@@ -32,3 +32,14 @@ def why_alone(answer: dict[str, Any], *, lists_seeds: bool = True) -> str | None
         if seed["state"] != "itself"
     )
     return f"{summary}: {by_reason(others, between=' ')}"
+
+
+def unreached_seeds_warning(answer: dict[str, Any]) -> str | None:
+    """The warning for a node that has joined some peers, but may be cut off from the rest of its cluster."""
+    seeds = answer.get("unreached_seeds")  # release 0.4.0 does not report them
+    if not seeds or not answer["has_joined"]:
+        return None
+    return (
+        f"never reached {'seed' if len(seeds) == 1 else 'seeds'} {', '.join(seeds)} since this node started,"
+        " so it may be missing members and their data; check the network path, or correct --seeds"
+    )

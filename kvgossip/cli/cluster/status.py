@@ -4,7 +4,7 @@ import argparse
 import json
 from typing import TYPE_CHECKING, Any
 
-from kvgossip.cli.cluster.joined import said, why_alone
+from kvgossip.cli.cluster.joined import said, unreached_seeds_warning, why_alone
 from kvgossip.cli.cluster.retirement import lines
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
@@ -66,6 +66,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_rows(arguments.output, (), rows)
     if alone_because is not None:
         note(alone_because)
+    if not arguments.local and (warning := unreached_seeds_warning(status)):
+        note(warning)
     return ExitCode.OK if is_healthy and alone_because is None else ExitCode.UNHEALTHY
 
 
