@@ -11,6 +11,7 @@ finds rows that cannot be read before a client asks for them.
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from operator import attrgetter
 
@@ -35,6 +36,7 @@ STEP_LEAVES = 64
 STEP_BYTES = 256 << 10
 ROWS_MAX = 8_192
 """A leaf holds 64 rows, and more only while a tree grows. What one step cannot read is left out."""
+_FIRST_INTERNAL_KEY = Key(bytes([max(OF_CLIENTS) + 1]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +90,15 @@ class Recount:
                 self._journal.log_corrupt_row(difference)
             else:
                 self._journal.log("tree-mended", range=difference.range, rows=difference.row_delta)
+
+    def estimate_key_count(self) -> int:
+        """The keys and elements of the last census, or an estimate without history records before the first."""
+        if self.census is not None:
+            return self.census.key_count
+        with suppress(CorruptRowError):  # the census reports it
+            if not self._store.scan(_FIRST_INTERNAL_KEY, None, rows_max=1, bytes_max=1):
+                return self._store.tree.root.row_count
+        return self._counting.key_count
 
     def next_deadline_ms(self) -> int | None:
         return None if self._admission.is_closed else self._next_ms

@@ -89,10 +89,9 @@ class VitalSigns:
 
     def read_load(self) -> Load:
         """The numbers as they were measured last, without steps: for the aggregates."""
-        census, measured = self._recount.census, self._measured
-        keys = self._store.tree.root.row_count if census is None else census.key_count
+        measured = self._measured
         return Load(
-            keys,
+            self._recount.estimate_key_count(),
             self._writes_per_s,
             measured.cpu_permille,
             measured.memory_bytes,

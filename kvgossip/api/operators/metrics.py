@@ -154,7 +154,9 @@ class NodeCollector(Collector):
             (node.replica.last_backup_ms or 0) / 1_000,
         )
         yield _gauge(
-            "entries", "Stored entries, including tombstones and expired values.", status.entry_count
+            "entries",
+            "Stored entries, including history records, tombstones and expired values.",
+            status.entry_count,
         )
         if status.census is not None:
             census = status.census

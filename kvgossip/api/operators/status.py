@@ -1,13 +1,16 @@
 """``/v1/status``: what this node holds and knows, as of its last commit."""
 
+from contextlib import suppress
+
 from kvgossip.api.http.answer import Answer, Json, json_answer
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.web_pages import READING
 from kvgossip.api.operators.lag import lag_json
 from kvgossip.api.operators.retirement import retirement_json
 from kvgossip.api.operators.seed_json import joined_json
+from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.clock import NodeClock
-from kvgossip.model.ids import format_id
+from kvgossip.model.ids import Key, Kind, format_id
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import why_not_ready
 
@@ -36,6 +39,7 @@ async def get(node: Node, request: Request) -> Answer:
             "bbr_refused_because": node.why_bbr_refused(),
             "root": status.root,
             "entries": status.entry_count,
+            "keys": _key_count(node, status.entry_count),
             "staleness_ms": node.replica.staleness_ms(node.now()),
             "lag": lag_json(node.replica.lag(node.now())),
             "hot_rumors": status.hot_rumor_count,
@@ -53,6 +57,14 @@ async def get(node: Node, request: Request) -> Answer:
             "counters": dict(sorted(node.counters().items())),
         }
     )
+
+
+def _key_count(node: Node, entry_count: int) -> int | None:
+    """The number of kv and mv keys; None if there are other entries too, so that only a scan can tell."""
+    with suppress(CorruptRowError, StoreError):
+        if not node.replica.scan_bytes(Key(bytes([Kind.MV + 1])), Key(b"\xff"), rows_max=1, bytes_max=1):
+            return entry_count - node.replica.retirement().waiting_count
+    return None
 
 
 def _members_json(node: Node) -> Json:

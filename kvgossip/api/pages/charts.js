@@ -26,7 +26,7 @@ const CHARTS = [
     title: "Staleness", least: 10_000, read: (sample) => sample.stalenessMs, format: secondsText,
     note: ({ stalenessMs, isAlone }) => (stalenessMs == null ? "No anti-entropy round yet" : isAlone ? "This node has no peers" : "Since the last anti-entropy round"),
   },
-  { title: "Entries", least: 10, read: (sample) => sample.entries, format: number, note: () => "Keys, elements and tombstones" },
+  { title: "Entries", least: 10, read: (sample) => sample.entries, format: number, note: () => "Keys, elements, history and tombstones" },
 ];
 
 /** Add a sample from `/v1/status`. Totals begin at 0 with each start of the node, so a restart gives no rate. */

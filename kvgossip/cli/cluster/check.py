@@ -35,7 +35,7 @@ def add_command(commands: Commands) -> None:
         help="check whether all nodes hold the same data",
         description="Compares the Merkle root (ROOT), a digest of all data, of every node. The exit code is"
         " 5 if the roots differ or a node does not respond. Roots differ briefly while clients are writing."
-        " ENTRIES counts keys and tombstones.",
+        " ENTRIES counts keys, elements, history records and tombstones.",
         epilog="example: kvgossip check --members 3 --wait 30",
     )
     parser.add_argument(

@@ -25,8 +25,8 @@ NO_MAJORITY = (
 )
 
 
-def describe(status: Status, key_count: int) -> Iterator[tuple[str, str]]:
-    """What a person wants to know, each part with its name. ``key_count``: keys with a value."""
+def describe(status: Status, key_count: int | None) -> Iterator[tuple[str, str]]:
+    """What a person wants to know, each part with its name. ``key_count``: keys with a value, if known."""
     yield "node", status["node"]
     yield "cluster", status["cluster"]
     yield "release", status["software"]
@@ -39,7 +39,10 @@ def describe(status: Status, key_count: int) -> Iterator[tuple[str, str]]:
         if not members["has_majority"]:
             yield "warning", NO_MAJORITY
     retirement = status["retirement"]
-    yield "keys", f"{key_count:,}"
+    if key_count is None:
+        yield "entries", f"{status['entries']:,} (keys, elements, history records and tombstones)"
+    else:
+        yield "keys", f"{key_count:,}"
     if retirement["waiting"] or retirement["is_behind"]:
         yield "deleted", "; ".join(lines(retirement))
     yield "root", f"{status['root']} (Merkle root)"

@@ -2,7 +2,7 @@
 
 import argparse
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvgossip.cli.cluster.joined import said, unreached_seeds_warning, why_alone
 from kvgossip.cli.cluster.retirement import lines
@@ -10,11 +10,10 @@ from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import REFUSES_WRITES
 
-if TYPE_CHECKING:
-    from kvgossip.cli.client.client import Client
-
 COUNTED_MAX = 10_000
-"""How many keys a node counts for this command."""
+"""Above this many entries, keys are scanned only if the node does not know their number."""
+COUNT_TIMEOUT_S = 2.0
+"""How long such a scan may take."""
 _NONE = {"[]": "none", "{}": "none", "null": "none"}
 
 
@@ -60,7 +59,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         print_json(status)
     else:
         is_for_people = arguments.output == "table" and not arguments.wide
-        rows = list(describe(status, _count_keys(client, status))) if is_for_people else _rows(status)
+        rows = list(describe(status, _count_keys(arguments, status))) if is_for_people else _rows(status)
         if arguments.output == "table":
             rows = [(f"{name}:", _NONE.get(value, value)) for name, value in rows]
         print_rows(arguments.output, (), rows)
@@ -71,17 +70,20 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK if is_healthy and alone_because is None else ExitCode.UNHEALTHY
 
 
-def _count_keys(client: "Client", status: dict[str, Any]) -> int:
-    """How many keys have a value. Of a few, the node counts them; of many, it knows how many were deleted."""
+def _count_keys(arguments: argparse.Namespace, status: dict[str, Any]) -> int | None:
+    """The number of kv and mv keys that have a value; None if it cannot be determined cheaply."""
+    from kvgossip.cli.client.client import Client
     from kvgossip.client import listings
 
-    held, deleted = int(status["entries"]), int(status["retirement"]["waiting"])
-    if held > COUNTED_MAX or not status["is_ready"]:
-        return held - deleted
+    known: int | None = status.get("keys")  # release 0.4.0 does not report it
+    is_large = status["entries"] > COUNTED_MAX
+    if not status["is_ready"] or (is_large and (known is not None or arguments.local)):
+        return known
+    client = Client(arguments.url.waiting(COUNT_TIMEOUT_S) if is_large else arguments.url)
     try:
         return sum(client.call(listings.count(kind)) for kind in ("kv", "mv"))
-    except CommandError:  # the account may not read them all
-        return held - deleted
+    except CommandError:  # there are too many, or the account may not read them all
+        return known
 
 
 def _judge_as_anybody(arguments: argparse.Namespace) -> ExitCode:
