@@ -92,7 +92,7 @@ class Recount:
                 self._journal.log("tree-mended", range=difference.range, rows=difference.row_delta)
 
     def estimate_key_count(self) -> int:
-        """The keys and elements of the last census, or an estimate without history records before the first."""
+        """The keys and elements of the last census, or an estimate without history before the first."""
         if self.census is not None:
             return self.census.key_count
         with suppress(CorruptRowError):  # the census reports it

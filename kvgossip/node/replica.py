@@ -480,6 +480,10 @@ class Replica:
         """How many writes some member may lack, as far as earlier exchanges tell."""
         return self._machines.leaving.count_unconfirmed()
 
+    def count_backlog(self, owed: NodeClock) -> int:
+        """An upper bound of the writes of ``owed`` that a leave would still have to hand over."""
+        return self._machines.leaving.count_backlog(owed)
+
     def retirement(self) -> RetirementStatus:
         """What waits to be forgotten for good, and why."""
         return self._machines.retirement.status()

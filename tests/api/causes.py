@@ -528,6 +528,16 @@ OPERATORS_CAUSES = [
         ask("POST", "/v1/cluster/forget/n1"),
     ),
     Cause(
+        409,
+        "not-drained",
+        "The node did not leave, because no peer acknowledged its writes within `drain`.",
+        patch_of(
+            "kvgossip.node.replica.Replica.count_backlog",
+            lambda *_: 1,
+            ask("POST", "/v1/cluster/leave?drain=0"),
+        ),
+    ),
+    Cause(
         503,
         "too-many-listeners",
         "The node has reached its limit of membership event streams.",

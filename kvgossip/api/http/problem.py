@@ -50,6 +50,7 @@ class Problem(Enum):
     NO_VERSION_VALUE = (409, "The version has no value")
     VERSION_EXPIRED = (409, "The version has expired")
     MEMBER_PRESENT = (409, "The node is still in the cluster")
+    NOT_DRAINED = (409, "The node still has unreplicated writes")
     PRECONDITION_FAILED = (412, "The precondition failed on this node")
     LINE_TOO_LONG = (413, "The line is too long")
     TOO_MANY_CHANGES = (413, "The request has too many changes")

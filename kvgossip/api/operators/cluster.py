@@ -14,7 +14,9 @@ from kvgossip.api.access import note_details
 from kvgossip.api.http.answer import Answer, Json, json_answer
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.seconds import read_seconds
 from kvgossip.api.operators.member_json import NO_LINK, statuses_json
 from kvgossip.api.operators.retirement import retirement_json
 from kvgossip.api.operators.seed_json import joined_json
@@ -23,11 +25,14 @@ from kvgossip.model.ids import format_id
 from kvgossip.model.member import STOPPING
 from kvgossip.node.contract.status import MemberRoot
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_only_here
+from kvgossip.runtime.backlog import wait_for_backlog
 from kvgossip.runtime.links.refusal import leads_here
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready
 
 TAGS_BYTES_MAX = 16 << 10
+DRAIN = "drain"
+DRAIN_S_MAX = 86_400
 
 
 async def members(node: Node, request: Request) -> Answer:
@@ -108,13 +113,22 @@ async def join(node: Node, request: Request, address: str) -> Answer:
     return json_answer({"joining": endpoint.address}, status=202)
 
 
-async def leave(node: Node, request: Request) -> Answer:
+async def leave(node: Node, request: Request, query: Query) -> Answer:
     """Hand this node's writes over, and report how many are unreplicated. Its process ends afterwards."""
+    drain_s = read_seconds(query, DRAIN, default=None, at_most=DRAIN_S_MAX)
+    if drain_s is not None and (
+        count := await wait_for_backlog(node, drain_s, lambda: request.connection.is_lost)
+    ):
+        raise ProblemError(
+            Problem.NOT_DRAINED,
+            f"{node.settings.node} keeps running with up to {count:,} of its writes unreplicated",
+        )
     node.ask_to_stop()
     answer: dict[str, Json] = {"leaving": node.settings.node}
     if node.stops_when_asked:
         await node.drain()
         answer["unreplicated"] = node.unreplicated_count
+        answer["has_data_dir"] = node.settings.data_dir is not None
         answer["is_last"] = all(
             status.is_self or status.state == "left" or STOPPING in status.member.troubles
             for status in node.replica.members(node.now())

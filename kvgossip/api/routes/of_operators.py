@@ -166,7 +166,7 @@ OF_OPERATORS: tuple[Route, ...] = (
     Route(
         "POST",
         "/v1/cluster/leave",
-        plain(cluster.leave),
+        with_query(cluster.leave),
         OPERATE,
         "Make this node leave the cluster and shut down",
         (
@@ -175,6 +175,8 @@ OF_OPERATORS: tuple[Route, ...] = (
                 "The node has left and will exit. `unreplicated` counts the writes that no peer acknowledged",
             ),
         ),
+        (Problem.BAD_PARAMETER, Problem.NOT_DRAINED),
+        query=(cluster.DRAIN,),
     ),
     *reading(
         "/v1/compact",

@@ -103,6 +103,11 @@ PARAMETERS: Mapping[str, Json] = {
         "With `watch`, use long polling: return one document after the first change or this many seconds",
         {"type": "number", "minimum": 0, "maximum": WAIT_S_MAX},
     ),
+    "drain": _query(
+        "drain",
+        "First wait up to this many seconds until a peer holds the node's writes, and stay if none does",
+        {"type": "number", "minimum": 0},
+    ),
     "token": _query("token", "With `watch`, resume from this token, which any node may have issued", _STRING),
     "only-new": _query("only-new", "With `watch`, skip the current values and send only changes", _FLAG),
     "ttl": _query(

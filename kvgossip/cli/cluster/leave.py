@@ -1,10 +1,21 @@
 """``kvgossip leave``: make a node leave the cluster in order, and end its process."""
 
 import argparse
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING
 
-from kvgossip.cli.flags.arguments import Commands, add_url
+from kvgossip.cli.flags.arguments import Commands, add_url, timeout_s
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.plural import counted
+
+if TYPE_CHECKING:
+    from kvgossip.cli.client.reply import Reply
+    from kvgossip.cli.flags.nodes import Nodes
+
+DRAIN_REQUEST_S = 10.0
+"""How long one request waits for the backlog: well below the idle timeouts of proxies."""
+_PATH = "/v1/cluster/leave"
 
 
 def add_command(commands: Commands) -> None:
@@ -18,6 +29,16 @@ def add_command(commands: Commands) -> None:
         " stop whatever would restart it, such as systemd or Kubernetes.",
         epilog="example: kvgossip leave --url http://127.0.0.1:7710",
     )
+    parser.add_argument(
+        "--wait",
+        dest="drain_s",
+        metavar="DURATION",
+        nargs="?",
+        type=timeout_s,
+        const=inf,
+        help="first keep serving until a peer holds the node's writes. If that takes longer than DURATION,"
+        " exit with 7 and keep the node running; without DURATION there is no limit (default: leave now)",
+    )
     add_url(parser)
     parser.set_defaults(run=run)
 
@@ -26,17 +47,57 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import escape, note
 
-    reply = Client(arguments.url).request("POST", "/v1/cluster/leave").check(202)
-    answer = reply.json()
+    if arguments.drain_s is None:
+        reply = Client(arguments.url).request("POST", _PATH)
+    else:
+        reply = _drain_and_leave(arguments.url, arguments.drain_s)
+    answer = reply.check(202).json()
+    has_data_dir = answer.get("has_data_dir", True)  # release 0.4.0 does not report it
     name, count = escape(str(answer["leaving"])), answer.get("unreplicated")  # older releases do not count
     if isinstance(count, int) and count:
         print(f"{name} is leaving with {counted(count, 'unreplicated write')}")
+        outcome = (
+            "keep its data directory, and start it again when its peers are back"
+            if has_data_dir
+            else "it ran without --data-dir, so writes that no other node has received are lost"
+        )
         raise CommandError(
-            f"no remaining node acknowledged all writes of {name} in time: keep its data directory, and"
-            " start it again when its peers are back",
-            ExitCode.SPREADING,
+            f"no remaining node acknowledged all writes of {name} in time: {outcome}", ExitCode.SPREADING
         )
     print(f"{name} is leaving")
     if answer.get("is_last"):
-        note(f"{name} is the last node, so it could not hand its data over: keep its data directory")
+        outcome = (
+            "keep its data directory" if has_data_dir else "it ran without --data-dir, so the data is lost"
+        )
+        note(f"{name} is the last node, so it could not hand its data over: {outcome}")
     return ExitCode.OK
+
+
+def _drain_and_leave(nodes: "Nodes", wait_s: float) -> "Reply":
+    """Repeat the request while the node reports a backlog. Raises ``CommandError`` after ``wait_s``."""
+    from kvgossip.cli.client.client import Client
+    from kvgossip.cli.terminal.output import note
+
+    client = Client(nodes.waiting(nodes.timeout_s + DRAIN_REQUEST_S))
+    deadline_s, reported = monotonic() + wait_s, ""
+    while True:
+        drain_s = min(max(deadline_s - monotonic(), 0), DRAIN_REQUEST_S)
+        reply = client.request("POST", f"{_PATH}?drain={drain_s:.3f}")
+        problem = getattr(reply.error(), "problem", None) if reply.status >= 400 else None
+        if problem == "unknown-parameter":
+            raise CommandError(
+                "the node runs an older release that does not support --wait, and keeps running; run"
+                " `kvgossip check --wait DURATION`, and then leave without --wait"
+            )
+        if problem != "not-drained":
+            return reply
+        backlog = str(reply.json()["detail"])
+        if monotonic() >= deadline_s:
+            raise CommandError(
+                f"gave up after {wait_s:g} s: {backlog}; check its peers with `kvgossip members`, or allow"
+                " more time with --wait",
+                ExitCode.SPREADING,
+            )
+        if backlog != reported:
+            note(f"waiting: {backlog}")
+            reported = backlog

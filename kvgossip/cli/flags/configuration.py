@@ -69,6 +69,7 @@ _OF_HISTORY = (
 )
 ABOUT_ONE_CALL = (
     "count",
+    "drain_s",
     "format",
     "if_absent",
     "if_match",

@@ -160,6 +160,20 @@ class Leaving:
         members = [peer.member.peer for peer in self._table.waited_for()]
         return self._count_by_earlier_exchanges(self._staging.committed_clock, members)
 
+    def count_backlog(self, owed: NodeClock) -> int:
+        """How many writes of ``owed`` a leave would still have to hand over, as far as exchanges tell."""
+        if not self._has_met():
+            return self._count_by_earlier_exchanges(owed, self._seeds())
+        staying = [
+            peer
+            for peer in self._table.waited_for()
+            if STOPPING not in peer.member.troubles and peer.member.peer != self._table.me.peer
+        ]
+        clocks = [self._exchanges.peer_clocks.of(peer.member.peer) for peer in staying if peer.is_live]
+        if clocks:
+            return min(map(owed.count_beyond, clocks))
+        return self._count_by_earlier_exchanges(owed, [peer.member.peer for peer in staying])
+
     def next_deadline_ms(self) -> int | None:
         return None if self._leave is None else min(self._leave.again_ms, self._leave.ends_ms)
 
@@ -199,8 +213,12 @@ class Leaving:
         """Where a node that stays may be."""
         if self._has_met():
             return [member.peer for member in self._staying(leave)]
+        return self._seeds()
+
+    def _seeds(self) -> list[Address]:
+        """The seeds that may lead to this node's cluster. The target of a failed ``join`` is not one."""
         kinship, here = self._peers.kinship, self._table.me.peer
-        return [seed for seed in kinship.wanted if seed != here and not kinship.strangers.is_at(seed)]
+        return [seed for seed in kinship.search.seeds if seed != here and not kinship.strangers.is_at(seed)]
 
     def _confirmed(self, leave: _Leave) -> NodeClock | None:
         """What staying peers have shown to hold since the leave began; None if none has shown anything."""

@@ -1,6 +1,7 @@
 """Real processes: SIGTERM is a leave, SIGKILL is not, and a node that comes back is alive."""
 
 import json
+import os
 import signal
 import time
 from http.client import HTTPConnection
@@ -8,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from kvgossip import Client
 from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.main import main
+from tests.api.served import memory_node, serving
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
 
@@ -42,3 +46,52 @@ def test_a_terminated_node_has_left_a_killed_one_is_down_and_both_come_back(tmp_
                 assert end(second, number) == (0 if number is signal.SIGTERM else -number)
                 assert time.monotonic() - started_s < 10
             wait_for(url, "n2", state)
+
+
+ON_FREE_PORTS = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
+
+
+def url_in(ready_line: str) -> str:
+    return ready_line.split("API ")[1].split(",")[0]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flags", [(), ("--wait", "30")])
+def test_a_single_node_leaves_after_a_failed_join(
+    flags: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with command(*ON_FREE_PORTS, "--data-dir", tmp_path / "data") as node:
+        url = url_in(read_until(node, "is ready"))
+        assert main(["set", "a", "1", "--url", url]) == 0
+        assert main(["join", *free_addresses(1), "--url", url]) == 0
+        assert main(["leave", *flags, "--url", url]) == 0
+        assert capsys.readouterr().err.endswith("keep its data directory\n")
+
+
+@pytest.mark.long
+def test_wait_stays_during_a_partition_and_then_drains_a_limited_link(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The backlog takes eight seconds at the limit, which is more than a plain leave allows."""
+    with serving(memory_node("hq", zone="hq", allow_faults=True)) as hq:
+        [peer] = free_addresses(1)
+        flags = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", peer, "--node", "branch")
+        flags += ("--zone", "branch", "--repair-bandwidth", "400kbit", "--data-dir", tmp_path / "data")
+        flags += ("--seeds", hq.node.peer_bound)
+        with command(*flags) as branch:
+            url = url_in(read_until(branch, "is ready"))
+            assert main(["set", "first", "1", "--url", url]) == 0
+            assert main(["check", "--members", "2", "--wait", "30", "--url", url]) == 0
+            hq.loop.call_soon_threadsafe(lambda: hq.node.faults.replace(to=[peer], from_=[peer]))
+            with Client(url) as client:
+                for number in range(100):
+                    client.set(f"k{number}", os.urandom(4_000))
+            assert main(["leave", "--wait", "200ms", "--url", url]) == 7
+            assert "branch keeps running" in capsys.readouterr().err
+            assert main(["set", "last", "1", "--url", url]) == 0
+        with command(*flags) as branch:  # after a crash, only anti-entropy can deliver the backlog
+            url = url_in(read_until(branch, "is ready"))
+            hq.loop.call_soon_threadsafe(lambda: hq.node.faults.replace(to=[], from_=[]))
+            assert main(["leave", "--wait", "2m", "--url", url]) == 0
+            assert branch.wait(TIMEOUT_S) == 0
+        assert hq.get("/v1/kv?count").json()["count"] == 102

@@ -247,7 +247,7 @@ def test_a_node_that_was_told_to_leave_does_and_its_process_ends(capfd: Captured
         assert main(["leave", "--url", two]) == ExitCode.UNREACHABLE
         assert main(["leave", "--url", one]) == ExitCode.OK
         assert (
-            "n1 is the last node, so it could not hand its data over: keep its data directory"
+            "n1 is the last node, so it could not hand its data over: it ran without --data-dir"
             in capfd.readouterr().err
         )
 
@@ -272,7 +272,7 @@ def test_leave_prints_how_many_writes_a_paused_peer_has_not_confirmed_and_exits_
             first.send_signal(signal.SIGCONT)
         out, err = capfd.readouterr()
         assert out == "n2 is leaving with 3 unreplicated writes\n"
-        assert "keep its data directory" in err
+        assert "without --data-dir, so writes that no other node has received are lost" in err
         assert second.wait(TIMEOUT_S) == 0
 
 

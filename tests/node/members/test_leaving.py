@@ -225,3 +225,22 @@ def test_a_node_that_comes_back_after_a_leave_is_alive_at_once() -> None:
     run([one, again], 100)
     assert state_of("n2", one) == "alive"
     assert state_of("n1", again) == "alive"
+
+
+def test_the_backlog_lasts_until_an_exchange_shows_that_a_peer_holds_the_writes() -> None:
+    one, two = pair()
+    write_orders(two)
+    owed = two.replica.status().clock
+    assert two.replica.count_backlog(owed) == 20
+    for _ in range(2):
+        two.replica.refresh(two.now)
+        run([one, two], 1_000)
+    assert two.replica.count_backlog(owed) == 0
+
+
+@pytest.mark.parametrize(("seeds", "backlog"), [([], 0), (["n1"], 20)])
+def test_a_node_without_members_has_a_backlog_only_if_it_has_seeds(seeds: list[str], backlog: int) -> None:
+    two = Hand("n2", seeds=seeds)
+    run([two], 2_000)
+    write_orders(two)
+    assert two.replica.count_backlog(two.replica.status().clock) == backlog

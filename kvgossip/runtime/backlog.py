@@ -1,0 +1,34 @@
+"""Waits until the peers of a node hold its writes, while the node keeps serving: ``kvgossip leave --wait``.
+
+Clients may keep writing, so the peers may never hold everything at one instant. Each pass therefore fixes the
+writes that exist at its start. The backlog counts as drained once a pass completes within ``PASS_S``: what
+has arrived during so short a pass is left to the handover of an ordinary leave.
+"""
+
+import asyncio
+from collections.abc import Callable
+from time import monotonic
+
+from kvgossip.model.member import STOPPING
+from kvgossip.node.members.leaving import LEAVE_TIMEOUT_MS
+from kvgossip.runtime.node import Node
+
+PASS_S = LEAVE_TIMEOUT_MS / 2_000
+_POLL_S = 0.1
+
+
+async def wait_for_backlog(node: Node, timeout_s: float, is_cancelled: Callable[[], bool]) -> int:
+    """Return an upper bound of the writes that remain unreplicated, or 0 once the backlog is drained.
+
+    Also returns 0 if the node starts to shut down, because its handover then reports what remains.
+    """
+    deadline_s = monotonic() + timeout_s
+    while True:
+        owed, pass_ends_s = node.replica.status().clock, monotonic() + PASS_S
+        while STOPPING not in node.replica.troubles and (count := node.replica.count_backlog(owed)):
+            if monotonic() >= deadline_s or is_cancelled():
+                return max(count, node.replica.count_backlog(node.replica.status().clock))
+            node.refresh()  # anti-entropy moves the backlog, and reveals the clocks of the peers
+            await asyncio.sleep(_POLL_S)
+        if monotonic() < pass_ends_s:
+            return 0
