@@ -28,10 +28,8 @@ def open_executor(jobs: int, scheduler: str | None) -> Iterator[Executor]:
         with ProcessPoolExecutor(jobs) as pool:
             yield pool
         return
-    try:
-        from distributed import Client
-    except ImportError:
-        raise SchedulerError("a Dask cluster needs the extra: pip install 'kvgossip[distributed]'") from None
+    from distributed import Client
+
     try:
         client = Client(scheduler, timeout=CONNECT_TIMEOUT_S, set_as_default=False)  # type: ignore[no-untyped-call]
     except (OSError, ValueError) as error:

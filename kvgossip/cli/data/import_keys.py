@@ -6,6 +6,7 @@ from importlib.util import find_spec
 
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.extras import install_advice
 from kvgossip.cli.terminal.output import Listing
 
 
@@ -93,7 +94,7 @@ def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> Ex
         arguments.parser.error("--prefix must be valid UTF-8")
     url = parse_redis_url(arguments.file, os.environ)
     if find_spec("redis") is None:
-        raise CommandError("importing from Redis requires redis-py: pip install 'kvgossip[redis]'")
+        raise CommandError(f"importing from Redis requires redis-py; {install_advice('redis')}")
     from kvgossip.cli.data.redis_import.importing import import_redis
 
     return import_redis(url, arguments.url, prefix=prefix, preview=preview)

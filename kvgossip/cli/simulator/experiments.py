@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from kvgossip.cli.flags.arguments import Commands
 from kvgossip.cli.simulator.jobs import add_jobs
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.extras import install_advice
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
@@ -246,4 +247,4 @@ def _writing() -> Iterator[None]:
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}") from None
     except ImportError as error:
-        raise CommandError(f"cannot draw plots ({error}); run pip install 'kvgossip[plots]'") from None
+        raise CommandError(f"cannot draw plots ({error}); {install_advice('plots')}") from None

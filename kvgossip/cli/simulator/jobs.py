@@ -3,10 +3,12 @@
 import argparse
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.configuration import PREFIX
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.extras import install_advice
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
@@ -56,6 +58,8 @@ def open_executor(arguments: argparse.Namespace) -> "Iterator[Executor]":
     """The processes or the Dask cluster that the arguments name. Raises ``CommandError``."""
     from kvgossip.sim import executors
 
+    if arguments.scheduler is not None and find_spec("distributed") is None:
+        raise CommandError(f"--scheduler needs Dask; {install_advice('distributed')}", ExitCode.UNREACHABLE)
     try:
         with executors.open_executor(arguments.jobs, arguments.scheduler) as executor:
             yield executor

@@ -111,7 +111,7 @@ def test_a_missing_library_names_the_extra(
 ) -> None:
     monkeypatch.setitem(sys.modules, "redis", None)
     code, output = run(f"redis://127.0.0.1:{closed_port}")
-    assert (code, "pip install 'kvgossip[redis]'" in output) == (ExitCode.FAILURE, True)
+    assert (code, "kvgossip[redis]" in output) == (ExitCode.FAILURE, True)
 
 
 def test_a_refused_connection(run: Run, closed_port: int) -> None:
