@@ -1,6 +1,7 @@
 """``kvgossip bench partition``: measure how fast a cluster converges after a network partition."""
 
 import argparse
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -21,6 +22,7 @@ DIFFERENCES_MAX = 1_000_000
 RUNS_MAX = 100
 PARTITION_S, PARTITION_S_MAX = 10.0, 3_600
 RTT_MS_MAX = 1_000
+LOSS_PERCENT_MAX = 10
 BYTES_PER_S_MIN = 8_000
 PATIENCE_S = 300.0
 BYTES_PER_KEY_MAX = 1_000
@@ -87,8 +89,14 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         arguments.parser.error(
             f"--differences {difference_count} exceeds the {arguments.key_count:,} keys; raise --keys"
         )
-    if arguments.explicit_url is not None and (has_link or arguments.node_count is not None):
-        arguments.parser.error("--nodes, --rtt and --bandwidth apply only to local nodes, not to --url")
+    if arguments.explicit_url is not None and (
+        has_link or arguments.loss or arguments.node_count is not None
+    ):
+        arguments.parser.error(
+            "--nodes, --rtt, --bandwidth and --loss apply only to local nodes, not to --url"
+        )
+    if arguments.loss and not arguments.rtt_ms:
+        arguments.parser.error("--loss needs --rtt, because a lost segment is resent one round trip later")
 
     from kvgossip.cli.bench.experiment import Plan
     from kvgossip.cli.bench.link import LinkShape
@@ -97,7 +105,8 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     patience_s = PATIENCE_S + arguments.key_count / KEYS_PER_S_MIN
     if arguments.link_bytes_per_s is not None:
         patience_s += difference_count * BYTES_PER_KEY_MAX / arguments.link_bytes_per_s
-    shape = LinkShape((arguments.rtt_ms or 0) / 1_000, arguments.link_bytes_per_s) if has_link else None
+    rtt_s = (arguments.rtt_ms or 0) / 1_000
+    shape = LinkShape(rtt_s, arguments.link_bytes_per_s, arguments.loss) if has_link else None
     return run_partition(
         arguments.explicit_url or Local(arguments.node_count or NODES, shape, arguments.timeout),
         Plan(
@@ -148,6 +157,14 @@ def _add_link(parser: argparse.ArgumentParser) -> None:
         type=_link_bytes_per_s,
         help="the bandwidth in each direction, such as 10Mbit, shared by all connections",
     )
+    link.add_argument(
+        "--loss",
+        metavar="PERCENT",
+        type=_loss,
+        default=0.0,
+        help="the share of TCP segments lost in each direction, such as 1%%; needs --rtt. Each is resent one"
+        " round trip later. Unlike real TCP, the sender neither slows down nor waits for a timeout",
+    )
 
 
 def _count(least: int, most: int) -> Callable[[str], int]:
@@ -175,3 +192,12 @@ def _link_bytes_per_s(text: str) -> int:
     if bytes_per_s(text) < BYTES_PER_S_MIN:
         raise argparse.ArgumentTypeError(f"{text!r} must be at least 64kbit")
     return bytes_per_s(text)
+
+
+def _loss(text: str) -> float:
+    """The percent sign is required, because 0.1 could mean 0.1% or 10%."""
+    if not re.fullmatch(r"\d*\.?\d+%", text) or float(text[:-1]) > LOSS_PERCENT_MAX:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} must be from 0% to {LOSS_PERCENT_MAX}%, with the percent sign"
+        )
+    return float(f"{text[:-1]}e-2")

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol
 
 from kvgossip.cli.bench.conflicts import Conflicts, read_conflicts
 from kvgossip.cli.bench.history_policy import HistoryPolicy
+from kvgossip.cli.bench.host_load import HostLoad, HostLoadMeter
 from kvgossip.cli.bench.link import EmulatedLink
 from kvgossip.cli.bench.load import Requests
 from kvgossip.cli.bench.node_client import NodeClient, Status
@@ -58,6 +59,8 @@ class Cluster:
     link: EmulatedLink | None = None
     history: HistoryPolicy | None = None
     """Needed for ``Plan.reports_conflicts``. The run switches it on, and whoever made it switches it off."""
+    pids: Sequence[int] = ()
+    """The process IDs of the nodes, if they are known to run on this host."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +110,9 @@ class Outcome:
     """The size of those messages after compression."""
     link_bytes: int | None = None
     """What crossed the emulated link in that time, if there is one."""
+    lost_segment_count: int = 0
+    host_load: HostLoad = field(default_factory=HostLoad)
+    """How busy this host was from the heal to convergence."""
     missing: list[tuple[float, float]] = field(default_factory=list)
     """Seconds since the heal, and the share of the differences that had not been replicated by then."""
     traffic: list[TrafficSample] = field(default_factory=list)
@@ -171,7 +177,7 @@ class _Experiment:
             plan.difference_count, must_conflict=plan.reports_conflicts
         )
         if self._cluster.link is not None:
-            self._cluster.link.limit_bandwidth()
+            self._cluster.link.start_shaping()
         async with task_group() as group:
             group.create_task(outcome.reads.send(self._keys_to_read(), READS_HZ, self._read))
             group.create_task(self._sample_traffic())
@@ -239,7 +245,8 @@ class _Experiment:
         before = await _statuses(self._nodes)
         if _agree(before, before):
             raise CommandError("the partition had no effect: both sides hold the same data before the heal")
-        link_bytes = self._link_bytes()
+        link_bytes, lost_segment_count = self._link_bytes(), self._lost_segment_count()
+        meter = HostLoadMeter(self._cluster.pids)
         outcome.healed_at_s = await self._cluster.partition.heal()
         outcome.missing.append((0.0, 1.0))
         async with task_group() as group:
@@ -247,12 +254,14 @@ class _Experiment:
             sampling = group.create_task(self._sample_keys(sample))
             after = await self._wait_for_agreement(self._nodes, "the nodes did not converge", before)
             outcome.converged_s = self._since_heal_s()
+            outcome.host_load = meter.read()
             sampling.cancel()
             outcome.missing.append((outcome.converged_s, 0.0))
             outcome.sent = _sent(after) - _sent(before)
             outcome.frame_bytes = _frame_bytes(after) - _frame_bytes(before)
             if self._cluster.link is not None:
                 outcome.link_bytes = self._link_bytes() - link_bytes
+                outcome.lost_segment_count = self._lost_segment_count() - lost_segment_count
             if not self._plan.margin_s:  # or the periodic samples go on
                 self._note_traffic(after)
 
@@ -313,6 +322,9 @@ class _Experiment:
 
     def _link_bytes(self) -> int:
         return 0 if self._cluster.link is None else self._cluster.link.sent_bytes
+
+    def _lost_segment_count(self) -> int:
+        return 0 if self._cluster.link is None else self._cluster.link.lost_segment_count
 
     def _since_heal_s(self) -> float:
         return time.monotonic() - self._outcome.healed_at_s

@@ -10,7 +10,7 @@ from statistics import median
 import kvgossip
 from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS
 from kvgossip.cli.bench.experiment import Outcome, Plan
-from kvgossip.cli.bench.link import NOT_MODELED, LinkShape
+from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.load import percentile
 
 Figures = dict[str, float]
@@ -34,6 +34,11 @@ class Result:
         """The run with the median time to converge."""
         return sorted(self.outcomes, key=lambda outcome: outcome.converged_s)[(len(self.outcomes) - 1) // 2]
 
+    @property
+    def saturated_count(self) -> int:
+        """The number of runs in which this host was saturated."""
+        return sum(outcome.host_load.is_saturated for outcome in self.outcomes)
+
     def values(self, name: str) -> list[float]:
         return [run[name] for run in self.runs if name in run]
 
@@ -46,7 +51,8 @@ class Result:
         link = shape and {
             "rtt_ms": round(shape.rtt_s * 1_000),
             "bytes_per_s": shape.bytes_per_s,
-            "not_modeled": NOT_MODELED,
+            "loss": shape.loss,
+            "not_modeled": shape.not_modeled,
         }
         history = {"conflicts": True, "note": INCLUDES_RECORDS} if self.plan.reports_conflicts else {}
         return {
@@ -67,10 +73,12 @@ class Result:
                 **history,
             },
             "is_correct": all(outcome.is_correct for outcome in self.outcomes),
+            "is_host_saturated": self.saturated_count > 0,
             "median": self.medians(),
             "runs": [
                 {
                     **figures,
+                    "is_host_saturated": outcome.host_load.is_saturated,
                     "errors": dict(outcome.errors),
                     "missing": [[round(at_s, 3), round(share, 4)] for at_s, share in outcome.missing],
                     **_examples_of(outcome),
@@ -103,6 +111,7 @@ def figures_of(outcome: Outcome) -> Figures:
     }
     if outcome.link_bytes is not None:
         figures |= {"link_bytes": outcome.link_bytes, "link_ratio": outcome.link_bytes / differing_bytes}
+        figures["link_lost_segments"] = outcome.lost_segment_count
     for name, requests in (("read", outcome.reads), ("write", outcome.writes)):
         figures[f"{name}s"] = len(requests.latencies_ms) + requests.errors.total()
         if requests.latencies_ms:
@@ -119,4 +128,8 @@ def figures_of(outcome: Outcome) -> Figures:
             "lost_deletes": outcome.conflicts.lost_delete_count,
             "wrong_histories": outcome.conflicts.wrong_count,
         }
+    if outcome.host_load.load_average is not None:
+        figures["load_average"] = outcome.host_load.load_average
+    if outcome.host_load.cpu_wait_share is not None:
+        figures["cpu_wait_share"] = outcome.host_load.cpu_wait_share
     return {name: round(value, 4) for name, value in figures.items()}

@@ -1,26 +1,28 @@
-"""An emulated link with a delay and a limited bandwidth between two groups of local nodes.
+"""An emulated link with delay, limited bandwidth and packet loss between two groups of local nodes.
 
 It needs no privileges: every node advertises the address of a TCP relay in this process. A connection within
 one side is passed straight through. All connections between the sides share one queue in each direction, as
 they would share a real link. The relays have small receive buffers, so a sender feels the backpressure.
 
-TCP itself runs over loopback on both sides of a relay, so the link has no packet loss, no slow start and no
-congestion control, and packet headers use none of its bandwidth.
+A relay recognizes the side of a caller by its source address, which is one of ``SOURCE_HOSTS``.
+
+TCP itself runs over loopback on both sides of a relay, so the link has no slow start and no congestion
+control, and packet headers use none of its bandwidth. A relay cannot drop packets either. It charges what an
+ideal fast retransmit would cost: a lost segment uses the bandwidth again, arrives one round trip later, and
+holds up the data behind it on the same connection.
 """
 
 import asyncio
-import os
 import socket
 import time
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
+from random import Random
 
 from kvgossip.cli.bench.tasks import task_group
 
-NOT_MODELED = "packet loss, jitter, TCP slow start, congestion control or packet headers"
-TCP_TABLE = Path("/proc/net/tcp")
+SOURCE_HOSTS = ("127.0.0.2", "127.0.0.3")
+"""The address from which the nodes of each side connect."""
 
 SEGMENT_BYTES = 1_448
 """As on Ethernet. With the 64 KiB of loopback, a slow link would acknowledge data in rare, large steps."""
@@ -39,16 +41,26 @@ class LinkShape:
 
     rtt_s: float = 0.0
     bytes_per_s: int | None = None
+    loss: float = 0.0
+    """The probability that a segment is lost, in each direction."""
+
+    @property
+    def not_modeled(self) -> str:
+        loss = "retransmission timeouts, lost ACKs or SYNs, burst loss" if self.loss else "packet loss"
+        return f"{loss}, jitter, TCP slow start, congestion control or packet headers"
 
 
 class Lane:
     """One direction of a link. It computes when bytes arrive, and does no I/O."""
 
-    def __init__(self, delay_s: float) -> None:
+    def __init__(self, delay_s: float, rng: Random | None = None) -> None:
         self.delay_s = delay_s
         self.bytes_per_s: int | None = None
+        self.loss = 0.0
         self.sent_bytes = 0
-        self._busy_until_s = 0.0
+        self.lost_segment_count = 0
+        self.busy_until_s = 0.0
+        self._rng = rng or Random()
 
     @property
     def chunk_bytes(self) -> int:
@@ -58,18 +70,28 @@ class Lane:
 
     def send(self, size: int, now_s: float) -> float:
         """Queue ``size`` bytes behind all others, and return when the last of them arrives."""
-        self.sent_bytes += size
-        transmit_s = 0.0 if self.bytes_per_s is None else size / self.bytes_per_s
-        self._busy_until_s = max(self._busy_until_s, now_s) + transmit_s
-        return self._busy_until_s + self.delay_s
+        resent_bytes, round_trips = self._draw_losses(size) if self.loss else (0, 0)
+        self.sent_bytes += size + resent_bytes
+        transmit_s = 0.0 if self.bytes_per_s is None else (size + resent_bytes) / self.bytes_per_s
+        self.busy_until_s = max(self.busy_until_s, now_s) + transmit_s
+        return self.busy_until_s + self.delay_s * (1 + 2 * round_trips)
+
+    def _draw_losses(self, size: int) -> tuple[int, int]:
+        """Return the bytes to retransmit, and the round trips that takes. Retransmissions can be lost too."""
+        segments = [min(SEGMENT_BYTES, size - offset) for offset in range(0, size, SEGMENT_BYTES)]
+        resent_bytes = round_trips = 0
+        while segments := [segment for segment in segments if self._rng.random() < self.loss]:
+            self.lost_segment_count += len(segments)
+            resent_bytes += sum(segments)
+            round_trips += 1
+        return resent_bytes, round_trips
 
 
 class EmulatedLink:
-    """The relays of all nodes. ``side_of_port`` tells on which side a connection's source port is."""
+    """The relays of all nodes."""
 
-    def __init__(self, shape: LinkShape, side_of_port: Callable[[int], int | None]) -> None:
+    def __init__(self, shape: LinkShape) -> None:
         self._shape = shape
-        self._side_of_port = side_of_port
         self._lanes = (Lane(shape.rtt_s / 2), Lane(shape.rtt_s / 2))
         """Indexed by the sending side."""
         self._servers: list[asyncio.Server] = []
@@ -77,13 +99,18 @@ class EmulatedLink:
 
     @property
     def sent_bytes(self) -> int:
-        """The TCP payload that has entered the link so far, in both directions."""
+        """The TCP payload that has entered the link so far, in both directions, with retransmissions."""
         return sum(lane.sent_bytes for lane in self._lanes)
 
-    def limit_bandwidth(self) -> None:
-        """Apply the bandwidth limit from now on. Until then the link only delays, so data loads quickly."""
+    @property
+    def lost_segment_count(self) -> int:
+        return sum(lane.lost_segment_count for lane in self._lanes)
+
+    def start_shaping(self) -> None:
+        """Apply the bandwidth limit and the loss. Until then the link only delays, so data loads quickly."""
         for lane in self._lanes:
             lane.bytes_per_s = self._shape.bytes_per_s
+            lane.loss = self._shape.loss
 
     async def add_relay(self, target: str, side: int) -> str:
         """Start a relay to the ``host:port`` of a node on ``side``, and return the relay's address."""
@@ -110,15 +137,14 @@ class EmulatedLink:
     async def _relay(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, target: str, side: int
     ) -> None:
-        accepted_s = time.monotonic()
         source = writer.get_extra_info("peername")
-        source_side = await asyncio.to_thread(self._side_of_port, source[1]) if source else None
-        if source_side is None:  # the caller is gone already, or is not one of the nodes
+        if not source or source[0] not in SOURCE_HOSTS:  # the caller is gone, or is not one of the nodes
             return
+        source_side = SOURCE_HOSTS.index(source[0])
         outward, back = Lane(0.0), Lane(0.0)
         if source_side != side:
             outward, back = self._lanes[source_side], self._lanes[side]
-            await _sleep_until(accepted_s + self._shape.rtt_s)  # the TCP handshake
+            await _sleep_until(time.monotonic() + self._shape.rtt_s)  # the TCP handshake
         host, _, port = target.rpartition(":")
         with suppress(OSError), _small_socket() as sock:
             await asyncio.get_running_loop().sock_connect(sock, (host, int(port)))
@@ -131,23 +157,6 @@ class EmulatedLink:
                     group.create_task(_carry(far_reader, writer, back))
             finally:
                 far_writer.close()
-
-
-def owner_of_port(port: int, processes: Mapping[int, int]) -> int | None:
-    """Look up the process that owns a local TCP port in ``processes``, which is keyed by process ID.
-
-    All nodes connect from 127.0.0.1 and encrypt what they send, so only the kernel knows who is calling.
-    See proc_net(5) and proc_pid_fd(5).
-    """
-    rows = (line.split() for line in TCP_TABLE.read_text().splitlines()[1:])
-    sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
-    for pid, found in processes.items():
-        with suppress(OSError):  # the process has ended
-            for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-                with suppress(OSError):  # the descriptor was closed
-                    if os.readlink(descriptor) in sockets:
-                        return found
-    return None
 
 
 async def _carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, lane: Lane) -> None:
@@ -174,10 +183,11 @@ async def _carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, lan
             except OSError:
                 chunk = b""
             arrival_s = lane.send(len(chunk), time.monotonic())
+            transmitted_s = lane.busy_until_s
             await in_flight.put((arrival_s, chunk))
             if not chunk:
                 return
-            await _sleep_until(arrival_s - lane.delay_s - BACKLOG_S)
+            await _sleep_until(transmitted_s - BACKLOG_S)
 
 
 async def _sleep_until(moment_s: float) -> None:

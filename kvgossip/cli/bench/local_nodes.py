@@ -4,10 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
+from kvgossip.cli.bench.bound_node import bound_command
 from kvgossip.cli.bench.experiment import Cluster
 from kvgossip.cli.bench.faults import InjectedPartition
 from kvgossip.cli.bench.history_policy import HistoryPolicy
-from kvgossip.cli.bench.link import EmulatedLink, LinkShape, owner_of_port
+from kvgossip.cli.bench.link import SOURCE_HOSTS, EmulatedLink, LinkShape
 from kvgossip.cli.bench.node_client import clients_of, close_all
 from kvgossip.cli.bench.progress import Progress
 from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster
@@ -35,9 +36,10 @@ async def local_nodes(
             await asyncio.to_thread(processes.wait_ready, READY_TIMEOUT_S)
             nodes = clients_of(Nodes(",".join(node.url for node in processes.nodes), timeout_s))
             cleanup.callback(close_all, nodes)
+            pids = [node.process.pid for node in processes.nodes]
             try:
                 yield Cluster(
-                    nodes, side, InjectedPartition(nodes), PREFIX, link, HistoryPolicy(nodes, PREFIX)
+                    nodes, side, InjectedPartition(nodes), PREFIX, link, HistoryPolicy(nodes, PREFIX), pids
                 )
             except CommandError:
                 processes.check_alive()  # the log of a dead node explains more than a failed request
@@ -51,13 +53,9 @@ async def _link_sides(
 ) -> EmulatedLink:
     """Put each node behind a relay. Each side becomes a zone, as two real sites would be."""
     sides = [(node, int(index not in side)) for index, node in enumerate(processes.nodes)]
-
-    def side_of_port(port: int) -> int | None:
-        return owner_of_port(port, {node.started.pid: at for node, at in sides if node.started is not None})
-
-    link = EmulatedLink(shape, side_of_port)
+    link = EmulatedLink(shape)
     cleanup.push_async_callback(link.close)
     processes.advertise([await link.add_relay(node.peer, at) for node, at in sides])
     for node, at in sides:
-        node.command += ["--zone", ZONES[at]]
+        node.command = [*bound_command(node.command, SOURCE_HOSTS[at]), "--zone", ZONES[at]]
     return link

@@ -8,12 +8,12 @@ from random import Random
 
 from kvgossip.cli.bench.experiment import Cluster, Outcome, Plan, run_experiment
 from kvgossip.cli.bench.figures import Result, figures_of
-from kvgossip.cli.bench.link import TCP_TABLE, LinkShape
+from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.local_nodes import local_nodes
 from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
 from kvgossip.cli.bench.plot import check_can_plot, save_plot
 from kvgossip.cli.bench.progress import Progress, shown_progress
-from kvgossip.cli.bench.report import report_lines
+from kvgossip.cli.bench.report import report_lines, saturation_warning
 from kvgossip.cli.bench.running_nodes import check_whole_cluster, choose_side, running_nodes
 from kvgossip.cli.bench.tasks import run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes
@@ -35,8 +35,8 @@ def run_partition(
 ) -> ExitCode:
     """Raises ``CommandError``, or ``KeyboardInterrupt`` after it has cleaned up."""
     shape = target.shape if isinstance(target, Local) else None
-    if shape is not None and not TCP_TABLE.exists():
-        reason = f"--rtt and --bandwidth work only on Linux, because they need {TCP_TABLE}"
+    if shape is not None and sys.platform != "linux":
+        reason = "--rtt, --bandwidth and --loss work only on Linux; use a Linux container, or omit them"
         raise CommandError(reason, ExitCode.USAGE)
     if plot is not None:
         check_can_plot(plot)
@@ -88,3 +88,5 @@ def _print_result(result: Result, output: str) -> None:
             print()
         is_ascii = not sys.stdout.encoding.lower().startswith("utf")
         print("\n".join(report_lines(result, terminal_width(), is_ascii=is_ascii)))
+    if output != "table" and result.saturated_count:  # the table includes the warning
+        note(saturation_warning(result))

@@ -6,8 +6,9 @@ from pathlib import Path
 from textwrap import fill
 
 from kvgossip.cli.bench.figures import Result
-from kvgossip.cli.bench.report import describe_setup
+from kvgossip.cli.bench.report import describe_setup, saturation_warning
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.extras import install_advice
 
 SUFFIXES = (".png", ".svg", ".pdf")
 
@@ -21,7 +22,7 @@ def check_can_plot(path: Path) -> None:
     elif path.is_dir() or not access(path if path.exists() else path.parent, W_OK):
         reason = "this file cannot be written; choose another path"
     elif find_spec("matplotlib") is None:
-        reason = "plots need matplotlib; run pip install 'kvgossip[plots]'"
+        reason = f"plots need matplotlib; {install_advice('plots')}. With -o json, you get the curve as data"
     else:
         return
     raise CommandError(f"--plot {path}: {reason}", ExitCode.USAGE)
@@ -33,12 +34,17 @@ def save_plot(result: Result, path: Path) -> None:
 
     figure = Figure(figsize=(9.0, 3.8), dpi=120, layout="constrained")
     figure.suptitle(fill(describe_setup(result), 115), fontsize="medium")
+    if result.saturated_count:
+        figure.supxlabel(fill(saturation_warning(result), 135), fontsize="small", color="tab:red")
     missing, traffic = figure.subplots(1, 2)
     typical = result.typical
     for outcome in result.outcomes:
         times, shares = zip(*outcome.missing, strict=True)
         alpha = 1.0 if outcome is typical else 0.3
-        missing.step(times, [100 * share for share in shares], where="post", color="tab:blue", alpha=alpha)
+        percents = [100 * share for share in shares]
+        missing.step(times, percents, where="post", color="tab:blue", alpha=alpha, linewidth=0.8)
+        label = f"{len(times)} samples" if outcome is typical else None
+        missing.plot(times, percents, ".", color="tab:blue", alpha=alpha, label=label, clip_on=False)
     converged_s = result.medians()["converged_s"]
     label = f"converged in {converged_s:.2f} s" + (" (median)" if len(result.runs) > 1 else "")
     missing.axvline(converged_s, color="tab:green", linestyle="--", label=label)
@@ -51,7 +57,7 @@ def save_plot(result: Result, path: Path) -> None:
     times = tuple(sample.at_s - typical.healed_at_s for sample in typical.traffic)
     for name, label in curves.items():
         sent_kb = [(getattr(sample, name) - getattr(start, name)) / 1_000 for sample in typical.traffic]
-        traffic.plot(times, sent_kb, label=label)
+        traffic.plot(times, sent_kb, marker=".", markersize=4, label=label)
     cut_s = typical.cut_at_s - typical.healed_at_s
     traffic.axvspan(cut_s, 0.0, color="tab:orange", alpha=0.12, linewidth=0, label="partition")
     traffic.set(ylabel="total sent (kB)")

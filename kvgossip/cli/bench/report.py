@@ -8,7 +8,7 @@ from textwrap import wrap
 from kvgossip.cli.bench.chart import chart_lines
 from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS, Conflicts, Version
 from kvgossip.cli.bench.figures import Result
-from kvgossip.cli.bench.link import NOT_MODELED, LinkShape
+from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.terminal.output import escape, table_lines
 from kvgossip.cli.terminal.plural import counted
 
@@ -49,23 +49,43 @@ def describe_setup(result: Result) -> str:
     return ", ".join(parts)
 
 
+def saturation_warning(result: Result) -> str:
+    """Describe the worst run of a result for which the host was saturated."""
+    load = max((outcome.host_load for outcome in result.outcomes), key=lambda load: load.saturation)
+    evidence = []
+    if load.load_average is not None:
+        evidence.append(f"load average {load.load_average:.1f} on {counted(load.core_count, 'core')}")
+    if load.cpu_wait_share is not None:
+        evidence.append(f"{load.cpu_wait_share:.0%} of the heal spent waiting for a CPU")
+    runs = f" in {result.saturated_count} of {len(result.runs)} runs" if len(result.runs) > 1 else ""
+    remedy = "use fewer --nodes" if result.is_local and result.node_count > 2 else "use a larger host"
+    return (
+        f"WARNING: this host was saturated{runs} ({', '.join(evidence)}), so the times and latencies are"
+        f" probably too high. Stop other work or {remedy}, and run it again."
+    )
+
+
 def _describe_link(shape: LinkShape) -> str:
     parts = [f"{shape.rtt_s * 1_000:.0f} ms RTT"] if shape.rtt_s else []
     if shape.bytes_per_s is not None:
         parts.append(f"{_scaled(shape.bytes_per_s * 8, 'bit')}/s")
+    if shape.loss:
+        parts = [", ".join(parts), f"{shape.loss * 100:g}% loss"]
     return f"emulated link with {' and '.join(parts) or 'no delay'}"
 
 
 def _rows(result: Result) -> Iterator[tuple[str, ...]]:
+    if result.shape is None:
+        needed = ("Data missing, summed over all nodes", "lacked_bytes")
+        sent = ("Sent by all nodes, before TLS", "sent_bytes")
+    else:
+        needed = ("Data that differed", "differing_bytes")
+        sent = ("Sent over the link, on the wire", "link_bytes")
     rows: tuple[tuple[str, str, Callable[[float], str]], ...] = (
         ("Time to converge", "converged_s", _seconds),
         ("Time until all members are alive", "members_alive_s", _seconds),
-        ("Data that differed", "differing_bytes", _size),
-        ("Sent over the link, on the wire", "link_bytes", _size),
-        ("  per byte that differed", "link_ratio", _ratio),
-        ("Data missing, summed over all nodes", "lacked_bytes", _size),
-        ("Sent by all nodes, before TLS", "sent_bytes", _size),
-        ("  per byte missing", "sent_ratio", _ratio),
+        (*needed, _size),
+        (*sent, _size),
         ("Read latency, p50", "read_p50_ms", _milliseconds),
         ("Read latency, p99", "read_p99_ms", _milliseconds),
         ("Write latency, p50", "write_p50_ms", _milliseconds),
@@ -102,12 +122,16 @@ def _notes(result: Result) -> Iterator[str]:
     if result.plan.reports_conflicts:
         yield INCLUDES_RECORDS
     if result.shape is not None:
-        yield f"The emulated link does not model {NOT_MODELED}, so expect a real link to be slower."
+        loss = "Each lost segment is resent one round trip later. " if result.shape.loss else ""
+        outlook = "" if result.saturated_count else ", so expect a real link to be slower"
+        yield f"{loss}The emulated link does not model {result.shape.not_modeled}{outlook}."
     if not result.is_local:
         yield "The bytes sent include the replication of other clients' writes."
     errors = sum((outcome.errors for outcome in result.outcomes), Counter[str]())
     for message, count in errors.most_common(ERRORS_SHOWN):
         yield f"{counted(count, 'request')} failed: {message}"
+    if result.saturated_count:
+        yield saturation_warning(result)
 
 
 def _verdict(result: Result) -> str:
@@ -132,10 +156,6 @@ def _seconds(seconds: float) -> str:
 
 def _milliseconds(ms: float) -> str:
     return f"{ms:.1f} ms"
-
-
-def _ratio(ratio: float) -> str:
-    return f"{ratio:.2f}"
 
 
 def _size(size: float) -> str:

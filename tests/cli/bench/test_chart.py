@@ -17,8 +17,9 @@ def test_the_area_follows_the_share_and_a_small_remainder_stays_visible() -> Non
         "     │██████████",
         "     │██████████",
         "     │██████████▁▁▁▁▁▁▁▁▁▁",
-        "  0% └────────────────────",
+        "  0% └▴────▴────▴────────▴",
         "      0       2.00  4.00 s",
+        "      ▴ 4 samples",
     ]
 
 

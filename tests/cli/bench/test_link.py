@@ -1,13 +1,11 @@
 """The emulated link: one queue per direction for all connections between the two sides."""
 
 import asyncio
-import os
-import socket
 from random import Random
 
 import pytest
 
-from kvgossip.cli.bench.link import EmulatedLink, Lane, LinkShape, owner_of_port
+from kvgossip.cli.bench.link import SEGMENT_BYTES, SOURCE_HOSTS, EmulatedLink, Lane, LinkShape
 
 
 def test_bytes_wait_for_those_before_them_and_idle_time_is_not_saved_up() -> None:
@@ -18,9 +16,11 @@ def test_bytes_wait_for_those_before_them_and_idle_time_is_not_saved_up() -> Non
     assert lane.sent_bytes == 2_000
 
 
+@pytest.mark.linux
+@pytest.mark.parametrize("loss", [0.0, 0.1])
 @pytest.mark.parametrize(("caller_side", "crossings"), [(0, 2), (1, 0)])
 def test_only_connections_between_the_sides_use_the_link_and_all_share_it(
-    caller_side: int, crossings: int, monkeypatch: pytest.MonkeyPatch
+    caller_side: int, crossings: int, loss: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     payloads = [Random(seed).randbytes(100_000) for seed in range(4)]
     limited: set[Lane] = set()
@@ -35,7 +35,9 @@ def test_only_connections_between_the_sides_use_the_link_and_all_share_it(
         writer.close()
 
     async def call(relay: str, payload: bytes) -> bytes:
-        reader, writer = await asyncio.open_connection(*relay.split(":"))
+        reader, writer = await asyncio.open_connection(
+            *relay.split(":"), local_addr=(SOURCE_HOSTS[caller_side], 0)
+        )
         writer.write(payload)
         writer.write_eof()
         try:
@@ -44,24 +46,29 @@ def test_only_connections_between_the_sides_use_the_link_and_all_share_it(
             writer.close()
 
     async def run() -> None:
-        link = EmulatedLink(LinkShape(0.02, 4_000_000), lambda port: caller_side)
-        link.limit_bandwidth()
+        link = EmulatedLink(LinkShape(0.02, 4_000_000, loss))
+        link.start_shaping()
         async with await asyncio.start_server(echo, "127.0.0.1", 0) as server:
             target = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
             relays = [await link.add_relay(target, side=1) for _ in range(2)]
             assert await asyncio.gather(*map(call, relays * 2, payloads)) == payloads
             await link.close()
-        assert link.sent_bytes == crossings * 400_000
+        lost = link.lost_segment_count
+        assert bool(lost) is bool(loss and crossings)
+        assert lost <= link.sent_bytes - crossings * 400_000 <= lost * SEGMENT_BYTES
 
     monkeypatch.setattr(Lane, "send", recording_send)
     asyncio.run(run())
     assert len(limited) == crossings
 
 
-@pytest.mark.linux
-def test_the_caller_is_identified_by_its_source_port() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        with socket.create_connection(server.getsockname()) as caller:
-            port = caller.getsockname()[1]
-            assert owner_of_port(port, {os.getpid(): 1}) == 1
-        assert owner_of_port(port, {os.getpid(): 1}) is None
+def test_each_loss_of_a_segment_costs_its_bandwidth_and_a_round_trip() -> None:
+    lane = Lane(delay_s=0.075, rng=Random(1))
+    lane.bytes_per_s, lane.loss = SEGMENT_BYTES * 100, 0.1
+    for now_s in range(5_000):
+        before = lane.lost_segment_count
+        took_s = lane.send(SEGMENT_BYTES, now_s) - now_s
+        lost = lane.lost_segment_count - before
+        assert took_s == pytest.approx(0.085 + lost * 0.16)
+        assert lane.busy_until_s - now_s == pytest.approx(0.01 * (1 + lost)), "other connections do not stall"
+    assert lane.lost_segment_count / (lane.sent_bytes / SEGMENT_BYTES) == pytest.approx(0.1, abs=0.01)

@@ -19,14 +19,16 @@ RUN_TIMEOUT_S = 300
 @pytest.mark.long
 def test_the_differences_cross_the_emulated_link_compressed(tmp_path: Path) -> None:
     size = ("--nodes", 3, "--keys", 600, "--differences", 600, "--duration", "8s")
-    link = ("--rtt", "40ms", "--bandwidth", "2Mbit")
+    link = ("--rtt", "40ms", "--bandwidth", "2Mbit", "--loss", "10%")
     with command("bench", "partition", *size, *link, "-o", "json", env={"TMPDIR": str(tmp_path)}) as process:
         out, err = process.communicate(timeout=RUN_TIMEOUT_S)
     assert process.returncode == ExitCode.OK, err
     result = json.loads(out)
     assert result["is_correct"]
     assert result["parameters"]["link"]["bytes_per_s"] == 250_000
+    assert result["parameters"]["link"]["loss"] == 0.1
     figures = result["median"]
+    assert figures["link_lost_segments"] > 0
     assert figures["link_bytes"] > figures["differing_bytes"] / 10
     assert figures["sent_bytes"] < 0.9 * figures["uncompressed_bytes"]
     check_nothing_is_left(tmp_path)
@@ -61,6 +63,9 @@ def test_only_the_flag_selects_a_running_cluster(monkeypatch: pytest.MonkeyPatch
         ("--keys 10 --differences 11", "exceeds the 10 keys; raise --keys"),
         ("--rtt 150", "for milliseconds, write 150ms"),
         ("--bandwidth 1kbit", "must be at least 64kbit"),
+        ("--loss 1%", "--loss needs --rtt"),
+        ("--rtt 10ms --loss 0.1", "with the percent sign"),
+        ("--rtt 10ms --loss 11%", "must be from 0% to 10%"),
         ("--duration 2h", "must be at most 1h"),
         ("--url 127.0.0.1:1 --rtt 10ms", "apply only to local nodes"),
         ("--plot heal.txt", "must end in one of .png, .svg, .pdf"),

@@ -1,0 +1,25 @@
+"""Runs a node whose outgoing connections come from a given source address.
+
+Local nodes all connect from 127.0.0.1 and encrypt what they send, so a relay of the emulated link could not
+tell on which side a caller is. This launcher gives each side its own loopback address, and changes nothing
+else about the node.
+"""
+
+import sys
+from collections.abc import Sequence
+from functools import partialmethod
+
+from kvgossip.__main__ import run
+
+
+def bound_command(command: Sequence[str], source_host: str) -> list[str]:
+    """Rewrite the command line ``python -m kvgossip serve ...`` to connect from ``source_host``."""
+    return [sys.executable, "-m", __name__, source_host, *command[command.index("serve") :]]
+
+
+if __name__ == "__main__":
+    from aiohttp import TCPConnector
+
+    bound_init = partialmethod(TCPConnector.__init__, local_addr=(sys.argv.pop(1), 0))
+    TCPConnector.__init__ = bound_init  # type: ignore[method-assign, assignment]
+    sys.exit(run())

@@ -1,0 +1,103 @@
+"""The report of a benchmark: its rows, its notes, and how it detects and flags a saturated host."""
+
+import json
+import os
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from kvgossip.cli.bench import host_load
+from kvgossip.cli.bench.experiment import Outcome, Plan
+from kvgossip.cli.bench.figures import Result
+from kvgossip.cli.bench.host_load import HostLoad, HostLoadMeter
+from kvgossip.cli.bench.link import LinkShape
+from kvgossip.cli.bench.report import report_lines
+from kvgossip.cli.bench.workload import Workload, json_record
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
+from tests.cli.bench.nodes import Running
+
+QUIET, BUSY = HostLoad(2, 1.0, 0.1), HostLoad(2, 20.0, 0.8)
+
+
+def report(shape: LinkShape | None, *loads: HostLoad) -> str:
+    workload = Workload("bench/", 1, Random(0), json_record)
+    outcomes = [
+        Outcome(workload, ([0], [1]), ["n1", "n2"], missing=[(0, 1), (1, 0)], host_load=load)
+        for load in loads
+    ]
+    figures = {
+        "partition_s": 1.0,
+        "differing_bytes": 1e3,
+        "link_bytes": 2e3,
+        "lacked_bytes": 3e3,
+        "sent_bytes": 4e3,
+    }
+    result = Result(Plan(1, 1, 1.0), shape, True, outcomes, [figures] * len(loads))
+    return " ".join(report_lines(result, None, is_ascii=True))
+
+
+@pytest.mark.parametrize(
+    ("load", "is_saturated"),
+    [
+        (HostLoad(2, 4.0, 0.4), False),
+        (HostLoad(2, 8.0, None), True),
+        (HostLoad(64, 8.0, 0.0), False),
+        (HostLoad(64, 1.0, 0.7), True),
+        (HostLoad(2, None, None), False),
+    ],
+)
+def test_either_figure_shows_saturation(load: HostLoad, is_saturated: bool) -> None:
+    assert load.is_saturated is is_saturated
+
+
+def test_only_waits_during_the_interval_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def set_waits(*waits_s: int) -> None:
+        for pid, wait_s in zip((os.getpid(), 0), waits_s, strict=True):
+            (tmp_path / str(pid)).mkdir(exist_ok=True)
+            (tmp_path / str(pid) / "schedstat").write_text(f"5 {wait_s * 10**9} 7\n")
+
+    monkeypatch.setattr(host_load, "PROC", tmp_path)
+    assert HostLoadMeter([0]).read().cpu_wait_share is None, "as on macOS"
+    monkeypatch.setattr(host_load, "time", SimpleNamespace(monotonic=iter([100.0, 110.0]).__next__))
+    set_waits(50, 60)
+    meter = HostLoadMeter([0])
+    set_waits(52, 66)
+    assert meter.read().cpu_wait_share == pytest.approx(0.4)
+
+
+def test_a_real_link_is_called_slower_only_on_a_quiet_host() -> None:
+    quiet, busy = report(LinkShape(0.15), QUIET), report(LinkShape(0.15), QUIET, BUSY, QUIET)
+    assert "expect a real link to be slower" in quiet
+    assert "saturated" not in quiet
+    assert "saturated in 1 of 3 runs (load average 20.0 on 2 cores, 80% of the heal" in busy
+    assert "does not model packet loss" in busy
+    assert "slower" not in busy
+
+
+def test_the_report_states_the_loss_model() -> None:
+    text = report(LinkShape(0.15, loss=0.005), QUIET)
+    for part in ("150 ms RTT and 0.5% loss", "one round trip later", "not model retransmission timeouts"):
+        assert part in text
+
+
+@pytest.mark.parametrize(("shape", "sizes"), [(LinkShape(0.15), [1, 2]), (None, [3, 4])])
+def test_the_table_has_two_comparable_byte_rows(shape: LinkShape | None, sizes: list[int]) -> None:
+    assert [size for size in range(5) if f"{size} kB" in report(shape, QUIET)] == sizes
+
+
+@pytest.mark.long
+def test_the_json_and_the_plot_record_saturation(
+    cluster: Running, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(os, "getloadavg", lambda: (9_999.0, 0.0, 0.0))
+    assert main(cluster.words("-o", "json", "--plot", str(tmp_path / "heal.svg"))) == ExitCode.OK
+    out, err = capsys.readouterr()
+    result, plot = json.loads(out), (tmp_path / "heal.svg").read_text()
+    (run,) = result["runs"]
+    assert (result["is_host_saturated"], run["is_host_saturated"], run["load_average"]) == (True, True, 9_999)
+    assert "host was saturated" in err
+    assert "host was saturated" in plot
+    assert f"{len(run['missing'])} samples" in plot
