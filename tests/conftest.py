@@ -11,6 +11,7 @@ import pytest
 
 from kvgossip.runtime.loop import freeze_what_started, without_collections
 from tests.isolation import clear_settings, closed_default_ports
+from tests.suites import mark_unsampled_cases
 
 SUITES_ON_DEFAULT_PORTS = {"docker", "faults", "kubernetes"}
 """These start nodes on the default ports of their own containers and network namespaces."""
@@ -42,6 +43,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         if marker and marker[1] in expression.split():
             return True
     return None
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m deselects
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    mark_unsampled_cases(items)
 
 
 @pytest.hookimpl(wrapper=True)

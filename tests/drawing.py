@@ -10,12 +10,12 @@ Test = TypeVar("Test", bound=Callable[..., Any])
 
 
 def examples(count: int) -> int:
-    """On how many examples a test tries its claim: on ``count`` in ``make test-long``, else on a sixth.
+    """On how many examples a test tries its claim: on ``count`` in ``make test-long``, else on a twelfth.
 
     That suite sets ``ALL_EXAMPLES=1``, and also runs the tests with the marker ``hypothesis``. Every
     ``@given`` test has that marker, and any other test that calls this function needs it.
     """
-    return count if os.environ.get("ALL_EXAMPLES") == "1" else count // 6
+    return count if os.environ.get("ALL_EXAMPLES") == "1" else count // 12
 
 
 def drawn(rng_seed: int, examples: int) -> Callable[[Test], Test]:

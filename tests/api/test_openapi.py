@@ -7,7 +7,6 @@ import pytest
 from kvgossip.api.routes.openapi import name_of
 from kvgossip.api.routes.openapi_parts import PARAMETERS
 from kvgossip.api.routes.table import EXACT, NAMED, TABLE, find_place
-from tests.api.fuzzing import fuzz
 from tests.api.served import Served, memory_node, serving
 
 RNG_SEED = 3
@@ -22,6 +21,8 @@ def short_or_long() -> None:
 
 @pytest.mark.long
 def test_requests_drawn_from_the_document_are_answered_as_it_says() -> None:
+    from tests.api.fuzzing import fuzz  # schemathesis is slow to import
+
     with serving(memory_node(allow_faults=True)) as served:
         counts = fuzz(f"http://127.0.0.1:{served.port}", examples=EXAMPLES, rng_seed=RNG_SEED)
     documented = {f"{route.method} {route.path}" for route in TABLE}

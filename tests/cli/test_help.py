@@ -10,7 +10,8 @@ from kvgossip.cli.main import GROUPS, build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.processes import TIMEOUT_S, command
 
-COMMANDS = {" ".join(path): command for path, command in commands_of(build_parser())}
+PARSER = build_parser()
+COMMANDS = {" ".join(path): command for path, command in commands_of(PARSER)}
 
 
 @pytest.mark.parametrize("path", COMMANDS)
@@ -20,7 +21,7 @@ def test_every_command_shows_an_example_that_can_be_run(path: str) -> None:
     for example in map(str.strip, examples.strip().splitlines()):
         assert example in COMMANDS[path].format_help(), "it is not wrapped, so it can be pasted"
         program, *words = shlex.split(example)
-        assert (program, *build_parser().parse_args(words).path) == ("kvgossip", *path.split())
+        assert (program, *PARSER.parse_args(words).path) == ("kvgossip", *path.split())
 
 
 @pytest.mark.parametrize("path", COMMANDS)

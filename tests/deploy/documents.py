@@ -17,9 +17,12 @@ DOCKER = ROOT / "docker"
 
 Yaml = dict[str, "Yaml"] | list["Yaml"] | str | int | float | bool | None
 
+LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+"""The faster libyaml parser, if PyYAML was built with it."""
+
 
 def load(path: Path) -> Yaml:
-    return cast(Yaml, yaml.safe_load(path.read_text()))
+    return cast(Yaml, yaml.load(path.read_text(), LOADER))
 
 
 def mapping(value: Yaml) -> dict[str, Yaml]:

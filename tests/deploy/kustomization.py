@@ -10,7 +10,7 @@ from typing import cast
 
 import yaml
 
-from tests.deploy.documents import Yaml, at, items, load, mapping
+from tests.deploy.documents import LOADER, Yaml, at, items, load, mapping
 
 _FIELDS = {
     "apiVersion",
@@ -34,7 +34,7 @@ def build(folder: Path) -> list[dict[str, Yaml]]:
         if path.is_dir():
             resources += build(path)
         else:
-            resources += [mapping(document) for document in yaml.safe_load_all(path.read_text())]
+            resources += [mapping(document) for document in yaml.load_all(path.read_text(), LOADER)]
     resources = copy.deepcopy(resources)
     for rule in items(kustomization.get("labels", [])):
         for resource in resources:

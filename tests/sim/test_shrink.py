@@ -1,18 +1,26 @@
 """A seed that fails becomes a small part of it that fails in the same way, with the command that shows it."""
 
-from dataclasses import replace
+from dataclasses import fields, replace
 
 import pytest
 
-from kvgossip.sim.run import Case, Report, run_case
+from kvgossip.sim.faults.plan import Window
+from kvgossip.sim.run import Case, Report
 from kvgossip.sim.shrink import command, shrink
 from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.fault import Fault
 
 
 @pytest.fixture(scope="module")
 def whole() -> Report:
-    """A real run, of which the tests make up the outcome."""
-    return run_case(Case(3, windows=(0, 1, 2, 3, 4), clients=(0, 1, 2), writes_each=20))
+    """A report with the fields that shrinking reads. The tests make up the outcome."""
+    return replace(
+        Report(*[None] * len(fields(Report))),
+        case=Case(3, windows=(0, 1, 2, 3, 4), clients=(0, 1, 2), writes_each=20),
+        windows=tuple(Window(number, Fault.LOSS, 0, 1) for number in range(5)),
+        client_count=3,
+        writes_each=20,
+    )
 
 
 def test_what_does_not_matter_is_left_out(whole: Report) -> None:
