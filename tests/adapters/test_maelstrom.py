@@ -44,6 +44,7 @@ def shows(router: Router, node_id: str, expected: set[int]) -> bool:
     return set(found) == expected and len(found) == len(expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("targets", ["informed", long("mail")])
 def test_broadcasts_on_both_sides_of_a_partition_are_on_every_node_after_the_heal(targets: str) -> None:
     with Router(5, "broadcast", (*FAST, f"rumor_targets={targets}")) as router:
@@ -81,6 +82,7 @@ def test_a_set_is_the_union_of_what_was_added() -> None:
         wait_for(router, is_there, "the union")
 
 
+@pytest.mark.long
 def test_a_counter_is_the_sum_of_what_was_added_at_any_node() -> None:
     with Router(3, "pn-counter", FAST) as router:
         router.cut(["n1"], ["n2", "n3"])
@@ -92,6 +94,7 @@ def test_a_counter_is_the_sum_of_what_was_added_at_any_node() -> None:
             wait_for(router, lambda node_id=node_id: read(router, node_id, "value") == 135, "the sum")  # type: ignore[misc]
 
 
+@pytest.mark.long
 def test_ids_are_unique() -> None:
     with Router(3, "unique-ids") as router:
         router.cut(["n1"], ["n2", "n3"])
@@ -107,6 +110,7 @@ def test_what_a_workload_does_not_have_is_refused() -> None:
         assert (refused["type"], refused["code"]) == ("error", 10)
 
 
+@pytest.mark.long
 def test_a_node_that_is_started_imports_neither_asyncio_nor_aiohttp() -> None:
     seen = "import sys; print(sorted({'asyncio', 'aiohttp', 'uvloop', 'rocksdict'} & sys.modules.keys()))"
     code = f"from kvgossip.adapters.maelstrom import main; main([]); {seen}"

@@ -38,6 +38,7 @@ def served(short_or_long: None) -> Iterator[Served]:
         yield served
 
 
+@pytest.mark.sampled(24)
 @pytest.mark.parametrize("cause", ALL, ids=lambda cause: f"{cause.status} {cause.problem or cause.text}")
 def test_every_cause_has_its_status(served: Served, monkeypatch: pytest.MonkeyPatch, cause: Cause) -> None:
     assert cause.bring(served, monkeypatch) == (cause.status, cause.problem)

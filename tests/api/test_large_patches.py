@@ -32,6 +32,7 @@ def record_commits(served: Served, monkeypatch: pytest.MonkeyPatch) -> list[int]
     return sizes
 
 
+@pytest.mark.long
 def test_a_thousand_small_fields_are_one_commit(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     body = json.dumps(dict.fromkeys(map(str, range(1_000)), "v" * 500)).encode()
     sizes = record_commits(served, monkeypatch)

@@ -116,6 +116,7 @@ def test_a_put_that_is_still_coming_is_refused(served: Served) -> None:
     assert ask(served, "read", "GET", "/v1/kv/a").status == 404
 
 
+@pytest.mark.long
 def test_a_right_that_is_not_used_takes_nothing_with_it(served: Served) -> None:
     fill(served)
     with begin(

@@ -68,6 +68,7 @@ def begin(client: socket.socket) -> HTTPResponse:
     return response
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("is_reset", [False, True], ids=["closed", "reset"])
 @pytest.mark.parametrize("name", FAILING)
 def test_a_failed_upload_releases_its_body(served: Served, name: str, is_reset: bool) -> None:
@@ -86,6 +87,7 @@ def test_a_failed_upload_releases_its_body(served: Served, name: str, is_reset: 
         until(lambda: tracemalloc.get_traced_memory()[0] < 1.5 * MB, "the bodies are freed")
 
 
+@pytest.mark.long
 def test_watchers_of_every_format_share_one_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
     encoded: list[bytes] = []
     encode = watch._encode_fields

@@ -129,6 +129,7 @@ def test_without_the_right_every_path_is_refused_and_nothing_has_changed(
     assert state_of(served) == before
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("method", "path", "security"), OPERATIONS, ids=lambda part: str(part)[:40])
 def test_with_the_right_every_path_answers(
     short_or_long: None, method: str, path: str, security: list[dict[str, list[str]]]

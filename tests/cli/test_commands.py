@@ -330,6 +330,7 @@ MODULES_MAX = 100
 """Beyond those of an interpreter that has parsed arguments; each costs a fraction of a millisecond."""
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("argv", [("get", "x"), ("put", "x", "--value", "v"), ("delete", "x"), ("list",)])
 def test_a_one_shot_command_imports_nothing_heavy(argv: tuple[str, ...]) -> None:
     script = (

@@ -35,6 +35,7 @@ def complete(script: str, *words: str, folder: Path | None = None) -> set[str]:
     return set(ended.stdout.split("\n")) - {""}
 
 
+@pytest.mark.long
 @needs_bash
 def test_every_command_and_every_flag_is_offered(script: str) -> None:
     for path, command in commands_of(build_parser()):

@@ -50,6 +50,7 @@ def test_the_overview_has_first_steps_and_then_every_command_in_its_group(
         parser.parse_args(line.strip().partition("  ")[0].split()[1:])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("path", "flags"), [([], []), ([], ["--url", "http://a"]), (["account"], []), (["sim"], [])]
 )
@@ -69,6 +70,7 @@ def test_a_shortened_flag_is_no_flag() -> None:
     assert end.value.code == ExitCode.USAGE
 
 
+@pytest.mark.long
 def test_a_terminal_that_is_not_utf_8_gets_escapes() -> None:
     with command("help", "batch", env={"PYTHONIOENCODING": "ascii"}) as process:
         out, err = process.communicate(timeout=TIMEOUT_S)

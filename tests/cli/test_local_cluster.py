@@ -7,6 +7,7 @@ import pytest
 from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
 
 
+@pytest.mark.long
 def test_settings_of_the_users_own_nodes_do_not_reach_a_local_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -36,6 +36,7 @@ def shell(script: str, **env: str) -> str:
     ).stdout.decode()
 
 
+@pytest.mark.long
 def test_a_loop_deletes_what_was_listed(named: Served) -> None:
     shell(
         "kvgossip delete $'a\\nb'; kvgossip list | while IFS= read -r k; do kvgossip delete -- \"$k\"; done"
@@ -43,11 +44,13 @@ def test_a_loop_deletes_what_was_listed(named: Served) -> None:
     assert named.get("/v1/kv?keys").json()["keys"] == []
 
 
+@pytest.mark.long
 def test_a_nul_ends_names_with_line_breaks(named: Served) -> None:
     shell("kvgossip list -0 | while IFS= read -r -d '' k; do kvgossip delete -- \"$k\"; done")
     assert named.get("/v1/kv?keys").json()["keys"] == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("encoding", ["utf-8", "ascii", "latin-1"])
 def test_the_escapes_on_a_terminal_stand_for_one_name(named: Served, encoding: str) -> None:
     code, shown = on_terminal("list", env={"PYTHONIOENCODING": encoding})
@@ -58,6 +61,7 @@ def test_the_escapes_on_a_terminal_stand_for_one_name(named: Served, encoding: s
     assert sorted(again) == sorted(NAMES)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "env", [{"PYTHONIOENCODING": "ascii"}, {"PYTHONIOENCODING": "latin-1"}, {"LC_ALL": "C"}]
 )

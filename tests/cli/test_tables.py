@@ -75,6 +75,7 @@ def test_no_cell_is_ever_cut(width: int) -> None:
     assert {word for row in rows for cell in row for word in cell.split()} <= set(printed)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("argv", [("members",), ("status",), ("check",)])
 def test_what_matters_fits_a_real_terminal_of_80_columns(served: Served, argv: tuple[str, ...]) -> None:
     ours, terminal = os.openpty()

@@ -29,6 +29,7 @@ def without_posix(folder: Path, code: str, *words: str) -> subprocess.CompletedP
     return subprocess.run(command, capture_output=True, text=True, cwd=folder, env=environment, timeout=60)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("flag", "shown"), [("--version", kvgossip.__version__), ("--help", "serve")])
 def test_version_and_help_work(tmp_path: Path, flag: str, shown: str) -> None:
     done = without_posix(tmp_path, COMMAND, flag)
@@ -36,6 +37,7 @@ def test_version_and_help_work(tmp_path: Path, flag: str, shown: str) -> None:
     assert shown in done.stdout
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "line",
     [

@@ -114,6 +114,7 @@ def test_a_batch_has_a_result_for_each_operation(kv):
     assert isinstance(batch.run(raise_errors=False)[-1], Refused)
 
 
+@pytest.mark.long
 def test_a_large_batch_needs_no_patience(kv):
     """Neither side may wait until the other one has read."""
     batch = kv.batch()
@@ -144,6 +145,7 @@ def own_node():
         yield served
 
 
+@pytest.mark.long
 def test_own_writes_are_read_at_every_node(connect, own_node):
     """Also by another client that is given the session, as the processes of a web application do."""
     peer = own_node.node.replica.members(own_node.node.now())[0].member.peer
@@ -221,6 +223,7 @@ def test_a_client_outlives_an_event_loop(served):
     asyncio.run(kv.close())
 
 
+@pytest.mark.long
 def test_threads_share_a_client(served):
     with kvgossip.Client(f"http://127.0.0.1:{served.port}") as kv, ThreadPoolExecutor(8) as threads:
 

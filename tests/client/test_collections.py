@@ -80,6 +80,7 @@ def test_a_map_is_one_of_python(served):
         assert dict(site) == {}
 
 
+@pytest.mark.long
 def test_many_elements_come_in_pages(served):
     with kvgossip.Client(url_of(served)) as kv:
         many = kv.sets["client/many"]

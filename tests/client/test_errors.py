@@ -42,6 +42,7 @@ def conflict(url):
         kv.set("errors/missing", 1, if_match='"other"')
 
 
+@pytest.mark.long
 def test_an_error_in_a_worker_reaches_the_parent(served):
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         error = pool.submit(conflict, f"http://127.0.0.1:{served.port}").exception(120)

@@ -30,6 +30,7 @@ REJECTIONS = {
 EVERY_WAY = MISBEHAVIOURS | REJECTIONS
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("name", EVERY_WAY)
 def test_reads_and_repeatable_writes_move_on(connect, served, name):
     with server(EVERY_WAY[name]) as proxy:
@@ -43,6 +44,7 @@ def test_reads_and_repeatable_writes_move_on(connect, served, name):
         assert len(proxy.asked) == 5
 
 
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("name", MISBEHAVIOURS)
 def test_another_write_has_an_unknown_outcome_and_the_next_one_goes_elsewhere(connect, served, name):
     with server(MISBEHAVIOURS[name]) as proxy:
@@ -105,6 +107,7 @@ def put(value):
     return {"event": "put", "key": "k/a", "value": value, "type": "text/plain", "etag": value, "token": value}
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("name", [*EVERY_WAY, "garbage"])
 def test_follow_and_watch_resume_from_their_token_whatever_came_between(connect, name, monkeypatch):
     monkeypatch.setattr(reconnecting, "PAUSE_S_MAX", 0.01)

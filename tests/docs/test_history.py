@@ -1,5 +1,7 @@
 """docs/HISTORY.md is true: its console lines are run against a real node."""
 
+import pytest
+
 from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_MAX
 from kvgossip.node.history.reading import State
 from kvgossip.service.history.revert_plan import Action
@@ -9,6 +11,7 @@ from tests.docs.nodes import has_curl, run_section
 PAGE = read("docs/HISTORY.md")
 
 
+@pytest.mark.long
 def test_the_guide_undoes_the_mistake(tmp_path):
     run_section(PAGE, "Undoing a mistake", tmp_path, is_served=True)
 

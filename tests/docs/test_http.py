@@ -4,6 +4,8 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from kvgossip import config
 from kvgossip.api.http import body
 from kvgossip.api.port import connection, head_parser
@@ -44,11 +46,13 @@ def test_the_http_examples_do_what_they_say(tmp_path: Path) -> None:
     run_section(PAGE, "Examples", tmp_path, is_served=True)
 
 
+@pytest.mark.long
 @has_curl
 def test_the_examples_for_operators_do_what_they_say(tmp_path: Path) -> None:
     run_section(read("docs/OPERATORS-API.md"), "HTTP API for operators", tmp_path, is_served=True)
 
 
+@pytest.mark.long
 @has_curl
 def test_the_lines_to_paste_do_what_they_say() -> None:
     printed = {

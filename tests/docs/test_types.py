@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from kvgossip.api.collections.bulk import CHANGES_MAX
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.tallies.counted import NUMBER_MAX
@@ -11,6 +13,7 @@ from tests.docs.nodes import has_curl, run_page
 PAGE = read("docs/TYPES.md")
 
 
+@pytest.mark.long
 @has_curl
 def test_the_examples_do_what_they_say(tmp_path: Path) -> None:
     run_page(PAGE, tmp_path)

@@ -41,6 +41,7 @@ def levels(records: pytest.LogCaptureFixture, event: str) -> list[int]:
     return [record.levelno for record in own if json.loads(record.getMessage())["event"] == event]
 
 
+@pytest.mark.long
 def test_nodes_that_have_all_chosen_a_port_before_any_starts_form_one_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -54,6 +54,7 @@ def test_an_unknown_metric_is_refused_with_those_that_are(hands: list[Hand]) -> 
         hands[0].replica.aggregate("spoons", hands[0].now)
 
 
+@pytest.mark.long
 def test_aggregates_are_counted_as_traffic_of_their_own_and_cost_60_bytes_a_second(hands: list[Hand]) -> None:
     before = [hand.replica.status().counters["aggregate_bytes_sent"] for hand in hands]
     run(hands, 60_000)

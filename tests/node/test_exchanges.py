@@ -31,6 +31,7 @@ class CarriedBytes:
         return False
 
 
+@pytest.mark.long
 def test_a_joining_node_gets_each_entry_once_although_all_would_give_it() -> None:
     hands = [Hand(f"n{i}", seeds=["n0"]) for i in range(4)]
     run(hands, 100)
@@ -60,6 +61,7 @@ def test_of_many_who_come_to_life_some_are_met_at_once(count: int, least: int, m
     assert least <= met <= most
 
 
+@pytest.mark.long
 def test_two_halves_settle_soon_and_each_difference_crosses_about_once_a_node() -> None:
     hands = [Hand(f"n{i}", seeds=["n0"]) for i in range(6)]
     run(hands, 200)
@@ -170,6 +172,7 @@ def test_with_three_nodes_or_fewer_what_rumors_gave_up_comes_by_an_exchange_at_o
     assert max(by_exchange) > 50, "rumors brought it all"
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("later_ms", [0, 5])
 @pytest.mark.parametrize("kinds", [(kv, kv), (kv, mv), (mv, kv), (mv, mv)])
 def test_of_two_keys_with_one_hash_no_clock_covers_one_that_its_node_lacks(

@@ -149,6 +149,7 @@ BROKEN: dict[str, Callable[[Machines], object]] = {
 }
 
 
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("named", BROKEN)
 def test_a_broken_state_is_found(named: str) -> None:
     hand = busy()

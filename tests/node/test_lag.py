@@ -146,6 +146,7 @@ def check_time_remaining(readings: list[Reading]) -> None:
     assert halfway.lag.remaining_ms == pytest.approx(readings[-1].at_ms + 500 - halfway.at_ms, rel=0.35)
 
 
+@pytest.mark.long
 def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None:
     one, two = Hand("n1", tuning=WITH_LOG), Hand("n2", seeds=["n1"], tuning=WITH_LOG)
     pair = Pair(one, two)
@@ -161,6 +162,7 @@ def test_a_bootstrap_reports_the_exact_number_and_the_rate_of_the_link() -> None
     assert lag.entries_per_s == pytest.approx(3_000 / len(readings), rel=0.25)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("behind", [0, 1], ids=["fetching", "being-sent"])
 @pytest.mark.parametrize(
     ("changed", "error"),
@@ -194,6 +196,7 @@ def test_a_replay_of_the_replication_log(changed: Iterable[int]) -> None:
     assert two.replica.status().counters["entries_by_rumor"] - before == len(set(keys))
 
 
+@pytest.mark.long
 def test_a_replay_that_anti_entropy_completes() -> None:
     pair = partitioned(2_000, WITH_LOG)
     one, two = pair.hands
@@ -206,6 +209,7 @@ def test_a_replay_that_anti_entropy_completes() -> None:
     assert two.replica.status().counters["entries_by_exchange"] > 1_000
 
 
+@pytest.mark.long
 def test_a_restored_node() -> None:
     pair = converged(3_000, WITHOUT_LOG)
     one, two = pair.hands
@@ -221,6 +225,7 @@ def test_a_restored_node() -> None:
     check_estimates(pair.follow(restored, keys), error=0.2)
 
 
+@pytest.mark.long
 def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
     pair = converged(1, Tuning())
     one, two = pair.hands
@@ -234,6 +239,7 @@ def test_large_values_on_a_narrow_link_progress_by_bytes() -> None:
         assert reading.lag.remaining_ms == pytest.approx(readings[-1].at_ms + 500 - reading.at_ms, abs=3_000)
 
 
+@pytest.mark.long
 def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -> None:
     pair = converged(2_000, with_tuning(batch_rows_max=32, exchange_interval_ms=600_000))
     pair.bytes_per_ms = 20
@@ -245,6 +251,7 @@ def test_a_burst_of_overwrites_on_a_narrow_link_shows_as_lag_of_unknown_size() -
         assert reading.lag.entries_per_s > 0
 
 
+@pytest.mark.long
 def test_an_interrupted_repair_is_stalled_and_then_resumes() -> None:
     pair = partitioned(3_000, WITHOUT_LOG)
     one, two = pair.hands
@@ -276,6 +283,7 @@ def keep_writing(pair: Pair, ms: int, after_step: Callable[[], None] = lambda: N
         after_step()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("skew_ms", [long(0), 4_500])
 def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
     pair = converged(100, with_tuning(exchange_interval_ms=1_000), wall_ms=WALL_MS + skew_ms)
@@ -287,6 +295,7 @@ def test_ordinary_write_load_never_shows_as_lag(skew_ms: int) -> None:
     assert len(roots(pair.hands)) == 2, "writes are in flight"
 
 
+@pytest.mark.long
 def test_measuring_the_lag_changes_nothing_that_is_sent() -> None:
     def frames(*, samples: bool) -> list[bytes]:
         pair = converged(100, WITHOUT_LOG, samples=samples)

@@ -195,6 +195,7 @@ def test_a_plain_key_stays_plain():
     assert isinstance(node.replica.get(VISITS), CountedEntry)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Kind.SET, Kind.MAP])
 def test_nothing_is_left_of_a_set_that_has_ended(kind):
     whole = make_whole(kind, b"s")
@@ -275,6 +276,7 @@ def do_all(hand, changes):
     return hand.results[ticket].of_each
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("step", [1, -1, 37])
 def test_removing_the_members_of_a_set_with_an_end_reads_each_row_a_few_times(monkeypatch, step):
     node, looks = Hand(), []

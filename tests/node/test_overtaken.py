@@ -26,6 +26,7 @@ def met() -> list[Hand]:
     return hands
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
 @pytest.mark.parametrize("pause_ms", [0, 1, 3, 50])
 def test_all_nodes_know_of_every_write_without_an_exchange(key: bytes, pause_ms: int) -> None:

@@ -5,6 +5,7 @@ import pytest
 from kvgossip.sim.tallies import ranges
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.long) for n in range(6, 60))]
 )

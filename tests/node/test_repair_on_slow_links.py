@@ -57,6 +57,7 @@ def repair_within_limit(links: SlowLinks, hands: list[Hand], bytes_per_s: int, *
     return len(totals) - 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("counts", [(3_000, 0), (0, 3_000), (1_500, 1_500)])
 def test_at_1_mbit_each_entry_crosses_once_and_the_queue_stays_short(counts: tuple[int, int]) -> None:
     one, two = pair()
@@ -83,6 +84,7 @@ def test_a_new_write_passes_the_first_window_on_a_narrow_link() -> None:
     links.run_until(lambda: two.replica.get(kv("new")) is not None, 1_000)
 
 
+@pytest.mark.long
 def test_a_long_link_is_full_from_the_first_round_trip() -> None:
     one, two = pair()
     fill(one, 1_500)
@@ -92,6 +94,7 @@ def test_a_long_link_is_full_from_the_first_round_trip() -> None:
     assert links.entries.total() > 1_400
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_source_first", [True, False])
 @pytest.mark.parametrize(("round_trip_ms", "least", "most"), [(0, 4, 8), (150, 20, 32)])
 def test_the_window_grows_only_on_a_long_link(
@@ -111,6 +114,7 @@ def test_the_window_grows_only_on_a_long_link(
     assert least <= max(outstanding) <= most
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limited", ["n1", "n2"])
 @pytest.mark.parametrize("counts", [(1_000, 0), (0, 1_000), (1_000, 1_000)])
 def test_a_limit_on_either_node_holds_in_both_directions(limited: str, counts: tuple[int, int]) -> None:
@@ -124,6 +128,7 @@ def test_a_limit_on_either_node_holds_in_both_directions(limited: str, counts: t
     assert broken_count(one, two) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limited", ["n1", "n2"])
 @pytest.mark.parametrize("holder", [0, 1])
 def test_large_values_are_paced_chunk_by_chunk_for_longer_than_any_timeout(limited: str, holder: int) -> None:
@@ -135,6 +140,7 @@ def test_large_values_are_paced_chunk_by_chunk_for_longer_than_any_timeout(limit
     assert broken_count(one, two) == 0
 
 
+@pytest.mark.long
 def test_the_lowest_limit_breaks_no_exchange() -> None:
     one, two = pair("n2", 1_000)
     fill(one, 150, prefix="a")
@@ -155,6 +161,7 @@ def test_new_writes_pass_a_repair_that_waits_for_its_limit(size: int) -> None:
     assert not are_equal(one, two)
 
 
+@pytest.mark.long
 def test_the_backlog_of_a_partition_stays_within_the_limit() -> None:
     hands = one, two = pair("n2", 50_000)
     run([one, two], 3_000)

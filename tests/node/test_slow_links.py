@@ -36,6 +36,7 @@ def entry_count(hand: Hand) -> int:
     return hand.replica.status().entry_count
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_healing", [False, True], ids=["gossip", "anti-entropy"])
 def test_large_values_cross_a_narrow_link_once_and_small_writes_overtake_them(is_healing: bool) -> None:
     one, two = hands = cluster()
@@ -60,6 +61,7 @@ def test_large_values_fill_a_fast_link_with_a_long_round_trip() -> None:
     SlowLinks(hands, mbit=100).run_until(lambda: entry_count(two) == 10, 2_500)
 
 
+@pytest.mark.long
 def test_a_large_value_is_offered_once_however_long_its_transfer_takes() -> None:
     one, two = hands = cluster(tuning=with_tuning(exchange_interval_ms=600_000))
     write(one, 1, bytes(1_000_000))
@@ -94,6 +96,7 @@ def test_a_transfer_that_fails_is_logged_and_resumes_where_it_stopped() -> None:
     assert links.chunk_bytes[two.address] < 500_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mbit", "writer_count"), [(1, 2), (0.256, 1)])
 def test_a_backlog_crosses_a_narrow_link_once(mbit: float, writer_count: int) -> None:
     """With one writer, the other two could carry the same entries by anti-entropy."""
@@ -107,6 +110,7 @@ def test_a_backlog_crosses_a_narrow_link_once(mbit: float, writer_count: int) ->
     assert 2_000 <= links.entries[hands[-1].address] <= COPIES_MAX * 2_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writer", [0, 1])
 def test_a_burst_of_writes_crosses_a_narrow_link_once(writer: int) -> None:
     hands = cluster(tuning=with_tuning(exchange_interval_ms=2_000))
@@ -118,6 +122,7 @@ def test_a_burst_of_writes_crosses_a_narrow_link_once(writer: int) -> None:
     assert links.entries[two.address] <= COPIES_MAX * 3_000
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_healing", [False, True], ids=["burst", "backlog"])
 def test_the_log_fills_a_fast_link_with_a_long_round_trip(is_healing: bool) -> None:
     one, two = hands = cluster(tuning=with_tuning(batch_rows_max=50))

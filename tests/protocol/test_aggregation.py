@@ -34,6 +34,7 @@ def root_mass(keys: int = 0) -> Mass:
 # -- what an epoch gives -----------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("count", "seed"),
     [
@@ -79,6 +80,7 @@ def _without_weight(mass: Mass) -> tuple[float, tuple[float, ...], tuple[int, ..
     return mass.count, mass.sums, mass.least, mass.greatest
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("count", "seed"), [(3, 1), (3, 2), *((10, s) for s in range(6)), (100, 1), (100, 2)]
 )
@@ -94,6 +96,7 @@ def test_under_loss_the_error_that_is_told_covers_the_real_one(count: int, seed:
         assert aggregate.error <= 0.05
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, long(2), long(3)])
 def test_after_nodes_have_come_and_gone_in_an_epoch_the_next_one_is_right(seed: int) -> None:
     cluster = Cluster(loads(60, seed), seed=seed, loss=0.01)
@@ -304,6 +307,7 @@ def test_new_nodes_that_were_led_to_the_last_number_come_back_with_the_next_epoc
     assert all(node.machine._epoch.number <= 3 for node in cluster.up())
 
 
+@pytest.mark.long
 def test_a_member_that_begins_epochs_all_the_time_cannot_make_others_talk_all_the_time() -> None:
     """And once it stops, the next epoch is right."""
     cluster = Cluster(loads(20, 1), seed=1)

@@ -163,6 +163,7 @@ def test_a_member_that_comes_during_the_round_ends_it() -> None:
     assert not leader.rounds.is_on
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(50))
 def test_of_two_frontiers_the_later_one_includes_the_earlier_whoever_leads(seed: int) -> None:
     """Links are slow and lose messages, each keeps its order, and all members write and read meanwhile."""

@@ -51,6 +51,7 @@ def test_a_large_backlog_goes_in_small_pushes_with_whole_batches_in_flight() -> 
     assert max(in_flight) == PUSHES_MAX * BATCH_ROWS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_given", [True, False], ids=["given", "fetched"])
 def test_a_bootstrap_goes_in_half_batches_with_twice_the_requests(is_given: bool) -> None:
     full, empty = Side(1), Side(2)

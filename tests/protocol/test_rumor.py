@@ -534,6 +534,7 @@ def test_what_became_known_while_it_was_queued_is_not_sent() -> None:
     assert [keys_of(push) for _, push in hand.timer(200)] == [[kv("d")]]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("targets", [RumorTargets.INFORMED, RumorTargets.MAIL])
 def test_a_storm_of_hot_overwrites_leaves_nothing_that_is_never_moved_again(targets: RumorTargets) -> None:
     """Random inputs; the invariants hold after each. A failure prints the seed in the test's name."""

@@ -36,6 +36,7 @@ def test_both_protocols_read_each_others_values():
         assert client.pipeline("del b", "type b") == [1, "none"]
 
 
+@pytest.mark.long
 def test_three_nodes_end_with_the_exact_totals_after_a_partition():
     with cluster(3) as ports:
         clients = [port.connect() for port in ports]

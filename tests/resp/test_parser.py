@@ -70,6 +70,7 @@ def test_commands_come_out_as_they_were_sent_however_they_are_cut():
         assert parser.held_bytes == 0
 
 
+@pytest.mark.long
 def test_damaged_input_gives_the_same_commands_and_errors_however_it_is_cut():
     outcomes = set()
     for rng in map(Random, range(4_000)):
@@ -83,6 +84,7 @@ def test_damaged_input_gives_the_same_commands_and_errors_however_it_is_cut():
     assert len(outcomes) >= 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "large", [[b"x" * (VALUE_BYTES_MAX + 1), b"y"], [b"x" * VALUE_BYTES_MAX] * 17, [b""] * 200_000]
 )

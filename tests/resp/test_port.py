@@ -51,6 +51,7 @@ def test_the_port_needs_an_address_of_its_own():
         Settings(redis_listen="127.0.0.1:7700")
 
 
+@pytest.mark.long
 def test_errors_name_the_remedy(port):
     client = port.connect()
     assert "--redis-flush" in client("flushdb")

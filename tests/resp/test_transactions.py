@@ -91,6 +91,7 @@ def test_a_full_disk_takes_deletes_but_no_half_of_a_transaction(port):
     assert client.pipeline("del b", "mget a b c") == [1, [b"1", None, None]]
 
 
+@pytest.mark.long
 def test_commands_give_the_same_results_when_they_are_interrupted_at_every_step(port, monkeypatch):
     monkeypatch.setattr(pipeline, "RUN_COST", 1)
     monkeypatch.setattr(pipeline, "ATOMIC_COST", 1)
@@ -107,6 +108,7 @@ def test_commands_give_the_same_results_when_they_are_interrupted_at_every_step(
     assert port.connect().pipeline(*commands, "keys *") == ["OK", 300, "OK", 300, 301, "OK", "OK", []]
 
 
+@pytest.mark.long
 def test_a_transaction_is_one_commit_however_large_and_has_a_limit(port, monkeypatch):
     batches, client = [], port.connect()
     intercept(port, monkeypatch, batches.append)
@@ -138,6 +140,7 @@ def test_watch_notices_every_change_of_its_key(port, before, change, is_aborted)
     assert client.pipeline("multi", "set done 1", "exec")[-1] == (None if is_aborted else ["OK"])
 
 
+@pytest.mark.long
 def test_a_scan_returns_each_name_once_and_survives_the_deletion_of_what_it_returned(port):
     client = port.connect()
     client.pipeline(*[f"set k{n} v" for n in range(300)], *[f"sadd s{n} a b" for n in range(200)])

@@ -39,6 +39,7 @@ def all_alive(*nodes: Loopback) -> bool:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("leaves", [True, False], ids=["after a leave", "after a crash"])
 def test_who_returns_at_another_address_is_alive_everywhere_within_two_seconds(
     tmp_path: Path, leaves: bool

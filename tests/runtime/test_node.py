@@ -268,6 +268,7 @@ def test_a_taken_port_is_an_error_of_one_line() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_a_restart_goes_on_with_its_part_of_each_counter(tmp_path: Path) -> None:
     """Each further part costs 48 bytes in each number, for good."""
 

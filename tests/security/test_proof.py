@@ -29,6 +29,7 @@ def test_a_file_cannot_demand_gigabytes_or_minutes(cost: str) -> None:
         PasswordHash.parse(f"scrypt:{cost}:{salt_and_key}")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cost", ["1:1:100000", *map(long, ["1:100000:1", "15:1:60", "17:8:1"])])
 def test_whatever_is_accepted_can_be_computed(cost: str) -> None:
     salt_and_key = str(PasswordHash.of("x", log_n=1, r=1, p=1)).split(":", 4)[4]

@@ -114,6 +114,7 @@ async def compare(seed):
         await asyncio.gather(node.stop(), other.stop())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 12))])
 def test_cached_responses_equal_uncached_ones(seed):
     assert asyncio.run(compare(seed)) > 10

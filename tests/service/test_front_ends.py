@@ -254,6 +254,7 @@ async def use_everything(kv):
     return found
 
 
+@pytest.mark.long
 def test_the_embedded_node_returns_what_the_client_returns():
     async def main():
         async with running() as (embedded, _), running() as (_, url), AsyncClient(url) as client:

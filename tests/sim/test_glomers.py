@@ -36,6 +36,7 @@ def test_every_message_between_servers_is_counted(score: Score) -> None:
     assert score.message_count == sum(score.messages.values()) > score.forming_count > 0
 
 
+@pytest.mark.long
 def test_the_same_game_has_the_same_score(score: Score) -> None:
     assert play(SMALL) == score
 
@@ -50,6 +51,7 @@ def test_nothing_is_lost_after_partitions(monkeypatch: pytest.MonkeyPatch) -> No
     assert score.lost_count == 0
 
 
+@pytest.mark.long
 def test_a_lost_broadcast_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without time to recover, some nodes still lack what the partition kept from them."""
     monkeypatch.setattr(glomers, "NEMESIS_US", 2 * SECOND)

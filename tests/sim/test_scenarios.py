@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.model.kv import KvEntry
 from kvgossip.model.stamp import stamp_ms
@@ -71,6 +73,7 @@ class World:
             checker.on_settled(states)
 
 
+@pytest.mark.long
 def test_one_of_three_ten_years_ahead_is_corrected_and_does_not_win_for_ever() -> None:
     world = World(3)
     wrong, right, other = world.cluster.nodes
@@ -106,6 +109,7 @@ def test_of_two_nodes_neither_adopts_the_wrong_clock_of_the_other() -> None:
     world.settle()
 
 
+@pytest.mark.long
 def test_a_clock_that_jumps_or_drifts_within_the_limit_is_nobodys_business() -> None:
     world = World(3)
     node = world.cluster.nodes[0]
@@ -122,6 +126,7 @@ def test_a_clock_that_jumps_or_drifts_within_the_limit_is_nobodys_business() -> 
     world.settle()
 
 
+@pytest.mark.long
 def test_a_wiped_directory_loses_only_what_nobody_else_held() -> None:
     world = World(3)
     node = world.cluster.nodes[2]
@@ -152,6 +157,7 @@ def copied(world: World, make_copy: Callable[[SimNode], SimNode]) -> tuple[SimNo
     return copy, world.bodies(world.cluster.nodes[0], MV)
 
 
+@pytest.mark.long
 def test_a_backup_restored_while_cut_off_issues_no_dot_again_and_loses_nothing() -> None:
     world = World(3)
     node = world.cluster.nodes[2]
@@ -171,6 +177,7 @@ def test_a_backup_restored_while_cut_off_issues_no_dot_again_and_loses_nothing()
     assert bodies == [b"1", b"2", b"3"]
 
 
+@pytest.mark.long
 def test_a_directory_live_twice_ends_as_two_members_and_loses_nothing() -> None:
     world = World(3)
     world.write(world.cluster.nodes[2], MV)
@@ -180,6 +187,7 @@ def test_a_directory_live_twice_ends_as_two_members_and_loses_nothing() -> None:
     assert len({state.replica for state in world.cluster.states()}) == 4
 
 
+@pytest.mark.long
 def test_a_clone_and_a_backup_that_are_restarted_before_they_meet_anybody_lose_nothing() -> None:
     world = World(3)
     original = world.cluster.nodes[0]

@@ -24,6 +24,7 @@ def fill(store: Store, rng: Random, *, row_count: int) -> None:
         commit(store, random_batch(store, rng, row_count=rng.randrange(1, 200), name_count=row_count))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rng_seed", range(3))
 @pytest.mark.usefixtures("small_leaves")
 def test_the_tree_equals_a_recount_while_it_grows(store: Store, rng_seed: int) -> None:
@@ -35,6 +36,7 @@ def test_the_tree_equals_a_recount_while_it_grows(store: Store, rng_seed: int) -
     assert store.tree.leaf_count > 1_024
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("rows_per_leaf", [1, 32])
 def test_rows_that_come_in_order_of_hash_are_counted_in_their_own_leaves(
     store: Store, monkeypatch: pytest.MonkeyPatch, rows_per_leaf: int
@@ -61,6 +63,7 @@ def test_fingerprints_equal_a_naive_sum_at_all_depths(store: Store) -> None:
             assert store.fingerprint(prefix, bits) == naive_fingerprint(rows, prefix, bits), (prefix, bits)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
 def test_a_range_that_may_hold_nothing_holds_nothing(store: Store) -> None:
     """Nobody looks there for rows, so it must never be wrong."""
@@ -79,6 +82,7 @@ def test_a_range_that_may_hold_nothing_holds_nothing(store: Store) -> None:
     assert tree.may_hold(5, 11), "not a range of the tree"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
 def test_children_are_the_fingerprints_of_the_ranges_below(store: Store) -> None:
     rng = Random(2)
@@ -168,6 +172,7 @@ def test_a_commit_pays_for_its_own_rows_only() -> None:
     assert store.tree.leaf_count <= before + 10
 
 
+@pytest.mark.long
 def test_a_batch_that_doubles_the_rows_is_made_up_for(store: Store) -> None:
     rng = Random(8)
     commit(store, random_batch(store, rng, row_count=20_000, name_count=20_000))
@@ -187,6 +192,7 @@ def stream(store: Store, numbers: range, *, old_digest: int | None = None) -> li
     return leaf_counts
 
 
+@pytest.mark.long
 def test_an_empty_tree_grows_ahead_of_the_rows_that_it_expects(store: Store) -> None:
     store.tree.expect(32_768)
     assert stream(store, range(4_096)) == [384, 512, 640, 768, 896, 1_024, 1_024, 1_024]

@@ -67,6 +67,7 @@ def test_what_is_encoded_is_decoded(message_type: type, data: st.DataObject) -> 
     assert codec.encode(decoded) == codec.encode(message)
 
 
+@pytest.mark.long
 @LAWS
 @given(
     st.binary(max_size=200)
@@ -330,6 +331,7 @@ def test_a_field_of_another_type_or_out_of_bounds_is_refused(fields: list[Any]) 
         codec.decode(frame(*fields))
 
 
+@pytest.mark.long
 @LAWS
 @given(data=st.data())
 def test_any_field_replaced_by_anything_is_refused_or_of_its_type(data: st.DataObject) -> None:
@@ -365,6 +367,7 @@ def test_members_in_one_message_are_bounded() -> None:
 # -- news behind a message ---------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @LAWS
 @given(messages, news)
 def test_news_behind_a_message_arrives_with_it(message: m.Message, told: m.MemberNews) -> None:
@@ -374,6 +377,7 @@ def test_news_behind_a_message_arrives_with_it(message: m.Message, told: m.Membe
     assert codec.decode_frame(codec.encode(message)) == (message, None)
 
 
+@pytest.mark.long
 @LAWS
 @given(messages, news, st.data())
 def test_a_frame_cut_within_its_news_is_refused(
@@ -449,6 +453,7 @@ def cost_of(decode: Callable[[], object]) -> int:
     return peak_bytes
 
 
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("name", BOMBS)
 def test_a_hostile_frame_costs_a_bounded_amount_of_memory(name: str) -> None:
     raw = BOMBS[name]

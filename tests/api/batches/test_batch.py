@@ -134,6 +134,7 @@ BAD_LINES: list[tuple[object, int, str]] = [
 ]
 
 
+@pytest.mark.sampled(12)
 @pytest.mark.parametrize(("line", "status", "name"), BAD_LINES, ids=lambda value: str(value)[:40])
 def test_a_bad_line_is_answered_as_such_and_stops_no_other(
     served: Served, line: object, status: int, name: str
@@ -267,6 +268,7 @@ def test_a_garbled_body_ends_the_batch_with_a_problem(served: Served) -> None:
     assert b"/problems/bad-request" in answer or answer.startswith(b"HTTP/1.1 400 ")
 
 
+@pytest.mark.long
 def test_lines_in_flight_are_bounded_and_answers_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> None:
     node = memory_node()
     under_way = most = 0
@@ -294,6 +296,7 @@ def test_lines_in_flight_are_bounded_and_answers_keep_their_order(monkeypatch: p
     assert 1 < most <= 7
 
 
+@pytest.mark.long
 def test_a_client_that_reads_nothing_is_not_read_from(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pipeline, "BYTES_IN_FLIGHT_MAX", 1 << 20)
     begun = 0

@@ -40,6 +40,7 @@ def test_a_repeat_counts_nothing_and_reports_the_same_results(served: Served, ke
     assert served.call("GET", f"/v1/map/{key}?field=hits").body == b"6"
 
 
+@pytest.mark.long
 def test_concurrent_repeats_of_a_long_batch_count_once(served: Served, key: str) -> None:
     lines = [add(f"{key}/{number % 3}") for number in range(900)]
     with ThreadPoolExecutor(3) as pool:

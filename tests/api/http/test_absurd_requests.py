@@ -93,6 +93,7 @@ def test_an_absurd_header_gets_a_response(node: Served, caplog: pytest.LogCaptur
                 check(node, caplog, *line.split(), **{name: shape.replace("{}", text)})
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "route",
     [r for r in TABLE if r.method != "HEAD" and r.path not in ENDING and (r.query or r.path != r.prefix)],

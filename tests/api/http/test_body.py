@@ -41,6 +41,7 @@ def send_until(raw: socket.socket, data: bytes, *, deadline_s: float) -> None:
         raw.sendall(data)
 
 
+@pytest.mark.long
 def test_an_endless_chunked_body_is_read_up_to_the_limit_and_closed(served: Served) -> None:
     head = b"PUT /v1/kv/endless HTTP/1.1\r\nHost: n\r\nTransfer-Encoding: chunked\r\n\r\n"
     chunk = b"10000\r\n" + b"x" * 0x10000 + b"\r\n"

@@ -152,6 +152,7 @@ def test_a_put_that_waits_longer_than_an_idle_connection_may_is_answered(
     assert plain == ["HTTP/1.1 201 Created"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cached", [False, True])
 def test_an_answer_gives_the_next_request_its_time(
     monkeypatch: pytest.MonkeyPatch, plain: list[str], is_cached: bool

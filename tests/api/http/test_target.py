@@ -19,6 +19,7 @@ def test_every_name_survives_percent_encoding(name: bytes, safe: str) -> None:
     assert decode_name("".join(f"%{byte:02x}" for byte in name)) == name
 
 
+@pytest.mark.long
 @given(st.text(alphabet="%0aFg ", max_size=8))
 def test_decoding_is_total(text: str) -> None:
     with suppress(ProblemError):

@@ -97,6 +97,7 @@ def test_a_node_alone_is_never_stale(served):
     assert served.get("/v1/kv?max-staleness=5s").status == 200
 
 
+@pytest.mark.long
 def test_a_node_compares_its_data_before_it_shows_what_may_be_old(trio):
     trio[0].put("/v1/kv/fresh?copies=all&max-wait=10", b"1")
     for served in trio:

@@ -202,6 +202,7 @@ def test_an_answer_that_shows_nothing_gives_back_the_context_that_came(served: S
         assert (answer.status, answer.headers["kv-context"]) == (412, old)
 
 
+@pytest.mark.long
 def test_a_read_is_not_304_when_one_of_two_values_has_expired(served: Served) -> None:
     target = "/v1/mv/expiring"
     served.put(target, b"stays")

@@ -134,6 +134,7 @@ def test_a_condition_is_refused_because_it_would_be_ignored(served: Served, head
     assert count(served, "kv", "condition/") == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_what_came_from_another_node_is_deleted_everywhere(kind: str) -> None:
     with serving(memory_node("n1", tuning=QUICK)) as one, joined(one) as other:
@@ -143,6 +144,7 @@ def test_what_came_from_another_node_is_deleted_everywhere(kind: str) -> None:
         until(lambda: count(one, kind, "shared/") == 0)
 
 
+@pytest.mark.long
 def test_a_delete_does_not_go_on_for_a_client_that_has_ended_the_connection(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,6 +166,7 @@ def test_a_delete_does_not_go_on_for_a_client_that_has_ended_the_connection(
     assert count(served, "kv", "ctrl-c/") > 0
 
 
+@pytest.mark.long
 def test_a_command_that_is_killed_deletes_no_more(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(served, "kv", "killed/", 200)
     monkeypatch.setattr(scan, "STEP_ROWS", 1)

@@ -58,6 +58,7 @@ def expected(prefixes: list[str], asked: str, separator: str, is_reverse: bool) 
     return names[::-1] if is_reverse else names
 
 
+@pytest.mark.sampled(12)
 @pytest.mark.parametrize("rng_seed", range(SEEDS))
 def test_what_may_not_be_read_is_not_there(served: Served, rng_seed: int) -> None:
     rng = Random(rng_seed)

@@ -31,6 +31,7 @@ def pair(short_or_long):
             yield one, other
 
 
+@pytest.mark.long
 def test_each_read_finds_the_write_before_it_whichever_node_is_asked(pair):
     session = "new"
     for number in range(100):
@@ -150,6 +151,7 @@ def last_line(answer):
     return loads(answer.body.splitlines()[-1])["session"]
 
 
+@pytest.mark.long
 def test_who_lists_keys_finds_its_own_write_on_any_node(pair):
     session = "new"
     for number in range(50):

@@ -48,6 +48,7 @@ def stalled(served: Served) -> socket.socket:
     return raw
 
 
+@pytest.mark.long
 def test_the_node_goes_on_and_the_backup_shows_its_moment() -> None:
     with serving(memory_node()) as served:
         fill(served)
@@ -111,6 +112,7 @@ def test_a_client_that_trickles_loses_the_connection(monkeypatch: pytest.MonkeyP
         raw.close()
 
 
+@pytest.mark.long
 def test_no_more_than_two_are_taken_at_a_time() -> None:
     with serving(memory_node()) as served:
         fill(served)
@@ -139,6 +141,7 @@ def test_a_node_that_stops_says_so_in_the_backup() -> None:
             pass
 
 
+@pytest.mark.long
 def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(tmp_path: Path) -> None:
     with serving(disk_node(tmp_path)) as served:
         has_ended = threading.Event()
@@ -166,6 +169,7 @@ def test_a_backup_taken_while_clients_write_has_a_clock_that_covers_every_entry(
     assert counts[0] < counts[-1]
 
 
+@pytest.mark.long
 def test_a_disk_that_fills_ends_a_slow_backup_and_takes_writes_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -187,6 +187,7 @@ def test_a_peer_is_sampled_only_if_it_is_there_and_can_serve(one: Served) -> Non
     until(lambda: one.get("/gossip/get-peer").status == 404)
 
 
+@pytest.mark.long
 def test_samples_are_independent_and_of_all_peers(one: Served) -> None:
     with joined(one, "n2"), joined(one, "n3"):
         names = [cast(Member, one.get("/gossip/get-peer").json()["peer"])["name"] for _ in range(40)]

@@ -123,6 +123,7 @@ def test_connections_over_the_limit_are_503(monkeypatch: pytest.MonkeyPatch) -> 
             assert time.monotonic() < deadline_s
 
 
+@pytest.mark.long
 def test_a_client_that_never_reads_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "ANSWER_TIMEOUT_S", 0.3)
     with serving(memory_node()) as served:

@@ -41,6 +41,7 @@ def test_it_reports_the_lost_writes_and_removes_its_policy(
     wait_until(lambda: not policies(cluster) and not cluster.count_keys())
 
 
+@pytest.mark.long
 def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
     cluster: Running, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +73,7 @@ def test_a_history_that_contradicts_the_acknowledged_writes_fails_the_run(
     assert "Run 2/2" not in err
 
 
+@pytest.mark.long
 def test_an_interrupted_run_removes_its_policy(cluster: Running) -> None:
     wait_until(lambda: not policies(cluster))
     with command(*cluster.words("--conflicts", "--duration", "1h")) as process:
@@ -99,6 +101,7 @@ def test_a_node_without_history_is_named_before_anything_is_written(
     assert "Loading" not in err
 
 
+@pytest.mark.long
 def test_a_policy_of_the_user_is_used_if_it_keeps_enough_and_is_never_changed(capsys: Captured) -> None:
     with running(2, allow_faults=True) as cluster:
         for keep, code in (("10s", ExitCode.CONFLICT), ("1h", ExitCode.OK)):

@@ -33,6 +33,7 @@ FOREIGN = json.dumps({"drop_to": ["127.0.0.1:1"]}).encode()
 HEALED = [[], [], []]
 
 
+@pytest.mark.long
 def test_it_reports_every_run_and_leaves_only_the_keys_of_others(cluster: Running, capsys: Captured) -> None:
     cluster.nodes[0].put("/v1/kv/kvgossip-bench/not-yours", b"kept")
     assert main(cluster.words("--runs", "2", "-o", "json")) == ExitCode.OK
@@ -127,6 +128,7 @@ def test_a_write_whose_response_was_lost_is_a_client_error_and_no_wrong_key(
     assert "5 requests failed: the response was lost" in capsys.readouterr().out
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_run_heals_and_deletes_its_keys(cluster: Running, number: signal.Signals) -> None:
     with command(*cluster.words()[:-2], "--duration", "1h") as process:

@@ -162,6 +162,7 @@ def test_a_backup_that_breaks_off_leaves_no_file(
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.long
 def test_a_backup_that_a_timer_ends_leaves_no_file(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as node:
         url = f"http://127.0.0.1:{node.getsockname()[1]}"
@@ -288,6 +289,7 @@ def damaged(whole: bytes) -> dict[str, tuple[bytes, str]]:
     }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("how", damaged(b"E\0\0\0"))
 def test_a_file_that_is_no_whole_backup_is_refused_by_every_command(
     run: Run, served: Served, tmp_path: Path, capsys: Captured, how: str
@@ -426,6 +428,7 @@ def test_a_rewind_leaves_out_what_has_expired(run: Run, served: Served, tmp_path
     assert served.get("/v1/kv/short").status == 404
 
 
+@pytest.mark.long
 def test_a_rewind_reads_a_pipe(run: Run, served: Served, tmp_path: Path) -> None:
     fill(served)
     run("backup", tmp_path / "x")
@@ -436,6 +439,7 @@ def test_a_rewind_reads_a_pipe(run: Run, served: Served, tmp_path: Path) -> None
     assert served.get("/v1/kv/flags/a").body == b"1"
 
 
+@pytest.mark.long
 def test_a_rewind_reads_keys_that_are_too_large_for_a_batch(run: Run, served: Served, tmp_path: Path) -> None:
     run("backup", tmp_path / "empty")
     for number in range(4):  # each below the limit of a value, together above that of a line
@@ -479,6 +483,7 @@ def merged(count: int, size: int) -> MvEntry:
     return MvEntry(Cover({ONE: ((1, count),)}), tuple(siblings))
 
 
+@pytest.mark.long
 def test_a_key_with_more_than_a_client_can_write_is_left_as_it_is(
     run: Run, served: Served, tmp_path: Path, capsys: Captured
 ) -> None:

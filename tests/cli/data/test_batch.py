@@ -87,6 +87,7 @@ def test_answers_come_while_stdin_is_still_open(served: Served) -> None:
         assert process.wait(TIMEOUT_S) == ExitCode.OK
 
 
+@pytest.mark.long
 def test_more_than_fits_into_both_directions_passes(served: Served, capfd: Captured, tmp_path: Path) -> None:
     file = tmp_path / "operations"
     value = "x" * VALUE_BYTES

@@ -137,6 +137,7 @@ FILES = {
 }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("what", FILES)
 def test_a_file_is_read_and_named(served: Served, take: Take, capsys: Captured, what: str) -> None:
     content, keys = FILES[what]
@@ -168,6 +169,7 @@ SAVED = {
 }
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("how", SAVED)
 @pytest.mark.parametrize("what", ["a Consul export", "a file of environment variables", "flat JSON"])
 def test_it_is_read_as_people_save_it(served: Served, take: Take, what: str, how: str) -> None:
@@ -218,6 +220,7 @@ def test_a_prefix_changes_no_line_number(served: Served, take: Take, capsys: Cap
     assert "line 4: op is missing" in capsys.readouterr().err
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("indent", [None, 2])
 @pytest.mark.parametrize(
     "fields",
@@ -266,6 +269,7 @@ AS_COMPOSE = {
 """The expected values are those of ``docker-compose config`` 5.5.1."""
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("content", AS_COMPOSE)
 def test_an_env_file_is_read_as_compose_reads_it(
     served: Served, take: Take, monkeypatch: pytest.MonkeyPatch, content: str
@@ -355,6 +359,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("how", REFUSED)
 def test_what_cannot_be_read_is_named_and_nothing_is_written(
     served: Served, take: Take, capsys: Captured, how: str

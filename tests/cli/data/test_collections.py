@@ -85,6 +85,7 @@ def test_elements_that_ended_with_their_set_are_not_in_the_state_of_a_backup(ser
     assert served.get("/v1/set/admins").json()["members"] == []
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("argv", "printed"),
     [

@@ -73,6 +73,7 @@ def test_keys_that_differ_are_printed_in_order(served: Served, other: Served, ca
     assert err == "6 keys differ, 1 is the same\n"
 
 
+@pytest.mark.long
 def test_two_names_never_look_the_same(served: Served, other: Served, capsys: Captured) -> None:
     served.put("/v1/kv/a%0Ab", b"1")
     served.put("/v1/kv/a%5Cnb", b"1")

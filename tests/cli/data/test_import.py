@@ -305,6 +305,7 @@ def test_of_many_lines_with_one_kv_key_only_the_last_value_is_held() -> None:
     assert peak < 20 * size
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("how", SAVED)
 def test_files_are_read_as_people_save_them(served: Served, take: Import, how: str) -> None:
     assert take(served, SAVED[how]) == ExitCode.OK
@@ -353,6 +354,7 @@ WRONG = {
 }
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("how", WRONG)
 def test_a_wrong_line_is_named_and_nothing_is_written(
     served: Served, take: Import, capsys: Captured, how: str
@@ -392,6 +394,7 @@ def test_an_import_reads_a_pipe(served: Served, monkeypatch: pytest.MonkeyPatch)
     assert served.get("/v1/kv/a").status == 200
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "typed"), [("import", "a=1\n"), ("batch", '{"op": "put", "key": "a", "value": "1"}\n')]
 )

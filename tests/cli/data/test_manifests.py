@@ -45,6 +45,7 @@ READ = {
 }
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("what", READ)
 def test_ordinary_yaml_is_read(served: Served, take: Take, what: str) -> None:
     content, values = READ[what]
@@ -154,6 +155,7 @@ def limit_resources() -> None:
     resource.setrlimit(resource.RLIMIT_CPU, (20, 20))
 
 
+@pytest.mark.long
 @pytest.mark.linux
 @pytest.mark.parametrize("what", [what if what == "lists" else long(what) for what in BOMBS])
 def test_a_yaml_bomb_is_refused_in_bounded_memory_and_time(served: Served, what: str) -> None:
@@ -165,6 +167,7 @@ def test_a_yaml_bomb_is_refused_in_bounded_memory_and_time(served: Served, what:
     assert (done.returncode, said in done.stderr) == (ExitCode.FAILURE, True), done.stderr
 
 
+@pytest.mark.long
 def test_only_import_loads_pyyaml(served: Served, tmp_path: Path) -> None:
     file = tmp_path / "manifest.yaml"
     file.write_text(HEAD + "data: {a: b}\n")

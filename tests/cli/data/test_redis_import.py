@@ -141,6 +141,7 @@ def test_a_ttl_belongs_to_the_whole_collection(source: redis.Redis, served: Serv
     assert get(served, "distant")["status"] == 200
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_pages")
 def test_a_second_run_writes_nothing(
     source: redis.Redis, served: Served, run: Run, monkeypatch: pytest.MonkeyPatch
@@ -346,6 +347,7 @@ def test_the_ttl_is_set_again_after_elements_that_an_overloaded_node_rejected(
     assert "expires_ms" in get(served, "set", member="a")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_pages")
 def test_an_import_that_lost_its_connection_can_be_repeated(
     source: redis.Redis, served: Served, run: Run, before: Before
@@ -378,6 +380,7 @@ def test_a_log_gets_lines_of_progress(source: redis.Redis, run: Run, monkeypatch
     assert "kvgossip: 1 of 1 key, 2 fields and members\n" in run()[2]
 
 
+@pytest.mark.long
 def test_a_terminal_gets_a_progress_bar(source: redis.Redis, served: Served, port: int) -> None:
     source.set("a", "1")
     words = ["import", f"redis://127.0.0.1:{port}", "--url", f"http://127.0.0.1:{served.port}"]

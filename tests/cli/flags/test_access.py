@@ -327,6 +327,7 @@ def test_a_node_is_not_unhealthy_because_its_certificate_was_replaced_by_one_tha
     assert main(["status", "--local"]) == ExitCode.OK
 
 
+@pytest.mark.long
 def test_a_batch_is_answered_over_tls_while_it_is_sent(
     secured: Served, certificates: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: Captured
 ) -> None:

@@ -21,6 +21,7 @@ def refusal(capfd: Captured, *words: str) -> str:
     return capfd.readouterr().err.splitlines()[-1]
 
 
+@pytest.mark.long
 def test_options_may_stand_before_the_command(served: Served, capfd: Captured) -> None:
     served.put("/v1/kv/words", b"x")
     url = f"http://127.0.0.1:{served.port}"
@@ -47,6 +48,7 @@ def test_only_what_stands_before_the_command_moves(words: str, expected: str) ->
     assert arranged(build_parser(), words.split()) == expected.split()
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("meant", "attempts"),
     [
@@ -80,6 +82,7 @@ def test_a_wrong_command_gets_the_one_that_was_meant(
         assert refusal(capfd, *words.split()).endswith(f"Did you mean `kvgossip {meant}`?"), words
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("words", "advice"),
     [
@@ -146,6 +149,7 @@ def test_gc_is_an_alias_of_retirement(served: Served, capfd: Captured) -> None:
     assert "held_up_by" in json.loads(capfd.readouterr().out)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("path", [[], ["get"], ["sim"], ["sim", "check"]])
 def test_help_prints_what_the_flag_prints(capfd: Captured, path: list[str]) -> None:
     assert main(["help", *path]) == ExitCode.OK

@@ -185,6 +185,7 @@ def test_settings_of_sim_do_not_meet_those_of_serve(
     assert printed(capfd, "serve", "--config", file)["seeds"].startswith('["a:1"]')
 
 
+@pytest.mark.long
 def test_arguments_that_are_no_settings_need_not_be_given_to_see_the_settings(capfd: Captured) -> None:
     for path in TABLES:
         assert main([*path.split(), "--print-config"]) == ExitCode.OK
@@ -197,6 +198,7 @@ def test_an_unknown_variable_is_refused_with_a_suggestion(
     assert "KVGOSSIP_LISEN is not a setting: did you mean KVGOSSIP_LISTEN?" in refusal(capfd, "get")
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -229,6 +231,7 @@ def test_a_file_that_cannot_be_used_is_one_line(
     assert err.count("\n") == 1 or "TOML" in err
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("encoding", "line_end"),
     [("utf-8-sig", "\n"), ("utf-8-sig", "\r\n"), ("utf-8", "\r\n"), ("utf-8", "  \n \n")],
@@ -312,6 +315,7 @@ def test_every_flag_is_the_variable_and_the_key_that_are_named_after_it(path: st
             assert name in ["_".join(named.path) for named in setting.spellings()]
 
 
+@pytest.mark.long
 def test_a_variable_named_after_a_flag_is_read_as_the_flag(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -353,6 +357,7 @@ def test_tuning_that_a_node_could_not_work_with_ends_serve_with_2(
     assert "tuning fanout: 0 must be greater than 0" in capfd.readouterr().err
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "name",
     [

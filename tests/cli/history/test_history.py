@@ -242,6 +242,7 @@ def test_an_unrecorded_delete_is_reported(kv: Client, run: Run, monkeypatch: pyt
     assert "could not record the delete of 2 keys" in run("delete", "--prefix", "c/")[2]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("words", "message"),
     [

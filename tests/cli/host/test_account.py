@@ -98,6 +98,7 @@ def test_a_password_that_cannot_be_used_changes_nothing(
     assert not path.exists()
 
 
+@pytest.mark.long
 def test_a_person_types_the_password_twice_and_sees_nothing_of_it(path: Path) -> None:
     first, again = b"New password for ada: ", b"Repeat the password: "
     code, shown = conversation(
@@ -280,6 +281,7 @@ def test_the_file_is_that_of_the_setting_of_the_node(
     assert "ada" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_a_node_does_not_start_without_its_accounts(path: Path) -> None:
     serve = ("serve", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--accounts", path)
     with command(*serve) as process:

@@ -84,6 +84,7 @@ def test_a_text_that_is_unchanged_is_not_written(edit: Edit, served: Served, tmp
     assert kept(tmp_path) == []
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("old", "typed", "new"),
     [

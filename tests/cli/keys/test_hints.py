@@ -47,6 +47,7 @@ def offered(text: str) -> list[str]:
     return re.findall(r"`kvgossip ([^`]*)`", text)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("words", "code", "out", "advice"),
     [
@@ -112,6 +113,7 @@ def test_deleting_a_missing_key_still_writes_a_tombstone(served: Served) -> None
     assert served.get("/v1/kv/none").headers["kv-deleted"] == "true"
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     "words",
     [
@@ -174,6 +176,7 @@ def test_an_asterisk_that_matches_literally_is_no_mistake(served: Served, capfd:
     assert capfd.readouterr() == ("certs/*.example\n", "")
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("words", "advice"),
     [

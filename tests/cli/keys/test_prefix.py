@@ -108,6 +108,7 @@ def test_a_prefix_in_the_environment_is_not_meant_for_delete(
     assert left(served) == ["p/a", "p/b", "p/c"]
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("typed", "code", "count"), [("y\n", 0, 1), ("\n", 1, 4), ("n\n", 1, 4), ("\x04", 1, 4)]
 )

@@ -31,6 +31,7 @@ def running(served: Served, *arguments: str) -> Iterator[Popen[str]]:
             end(process, signal.SIGTERM)
 
 
+@pytest.mark.long
 def test_a_command_has_the_keys_and_is_restarted_when_they_change(served: Served) -> None:
     served.put("/v1/kv/run/a/b", b"1", Content_Type="text/plain")
     with running(served, "--prefix", "run/", "--upcase", "--", sys.executable, "-c", SHOW) as process:
@@ -45,6 +46,7 @@ def test_a_command_has_the_keys_and_is_restarted_when_they_change(served: Served
         assert process.stdout.read() == "", "the command has ended, too"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flags", [[], ["--once"]])
 def test_it_ends_with_its_command(served: Served, flags: list[str]) -> None:
     served.put("/v1/kv/code/x", b"7")
@@ -79,6 +81,7 @@ def test_names_are_those_that_a_shell_takes(capfd: Captured, monkeypatch: pytest
     assert b"X_Y_Z_1" in EnvironmentBuilder(upcase=True).build({"a/": items})
 
 
+@pytest.mark.long
 def test_the_largest_variable_is_one_that_a_command_can_have(served: Served) -> None:
     value = b"x" * (131_072 - len("large=") - 1)
     served.put("/v1/kv/size/large", value)
@@ -105,6 +108,7 @@ def test_what_is_missing_is_told(served: Served, capfd: Captured, arguments: lis
     assert said in capfd.readouterr().err
 
 
+@pytest.mark.long
 def test_a_command_that_does_not_exist_is_told(served: Served) -> None:
     for flags in ([], ["--once"]):
         with running(served, "--prefix", "a/", *flags, "--", "no-such-program") as process:
@@ -126,6 +130,7 @@ def test_prefixes_are_merged_and_the_later_one_wins(served: Served) -> None:
         assert read_until(process, "") == "new base\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flags", [[], ["--once"]])
 def test_a_key_cannot_choose_the_program(served: Served, tmp_path: Path, flags: list[str]) -> None:
     (tmp_path / "sh").write_text("#!/bin/sh\necho impostor\n")
@@ -155,6 +160,7 @@ while True: print(int(signal.sigwait(numbers)), flush=True)
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["run", "watch"])
 def test_signals_are_forwarded(served: Served, name: str) -> None:
     numbers = [signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH, signal.SIGALRM]
@@ -175,6 +181,7 @@ def test_signals_are_forwarded(served: Served, name: str) -> None:
     assert code == 128 + signal.SIGTERM
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGUSR1, signal.SIGHUP])
 def test_a_signal_that_ends_the_program_ends_run(served: Served, number: signal.Signals) -> None:
     with running(served, "--prefix", "signals/", "--", sys.executable, "-c", SHOW) as process:

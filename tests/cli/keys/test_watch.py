@@ -36,6 +36,7 @@ def test_each_change_is_a_line(served):
         assert json.loads(read_until(process, "present"))["event"] == "present"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("arguments", [["watch", "--only-new"], ["events"]])
 def test_it_ends_with_whoever_reads_it(served, arguments):
     """Behind ``| head -n 1`` no further line has to come first."""
@@ -44,6 +45,7 @@ def test_it_ends_with_whoever_reads_it(served, arguments):
         assert process.wait(TIMEOUT_S) == ExitCode.FAILURE
 
 
+@pytest.mark.long
 def test_a_folder_and_a_command_follow_the_keys(served, tmp_path):
     folder, log = tmp_path / "files", tmp_path / "log"
     served.put("/v1/kv/site/a.conf", b"1")
@@ -83,6 +85,7 @@ def test_without_a_folder_a_command_gets_the_keys_as_json(served, tmp_path):
         assert (item["key"], item["value"]) == ("json/a", "$(touch x); '\"")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("flags", "said"), [(["--signal", "USR1"], "told"), (["--restart"], "begins")])
 def test_a_command_that_goes_on_is_told_or_restarted_and_ends_with_the_watch(served, tmp_path, flags, said):
     log, script = tmp_path / "log", tmp_path / "script.py"
@@ -118,6 +121,7 @@ time.sleep(600)
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, long(signal.SIGHUP), long(signal.SIGINT)])
 def test_a_restart_and_the_end_reach_what_the_command_has_started(served, tmp_path, number):
     log, script = tmp_path / "log", tmp_path / "server.py"
@@ -136,6 +140,7 @@ def test_a_restart_and_the_end_reach_what_the_command_has_started(served, tmp_pa
         free.bind(("127.0.0.1", port))
 
 
+@pytest.mark.long
 def test_a_command_hears_which_keys_changed_and_of_no_renewal(served, tmp_path):
     log = tmp_path / "log"
     for key in ("a", "b%0Ac"):
@@ -175,6 +180,7 @@ def test_a_command_may_call_kvgossip(served, tmp_path):
         until(lambda: log.exists() and log.read_text() == "1", "it has read the key")
 
 
+@pytest.mark.long
 def test_a_command_that_does_not_read_its_input_holds_up_nothing(served, tmp_path):
     log = tmp_path / "log"
     served.put("/v1/kv/large/a", b"1" * 300_000)
@@ -192,6 +198,7 @@ def test_a_prefix_that_is_no_text_is_refused_by_the_node(served):
     assert (process.returncode, "UTF-8" in errors) == (1, True), errors
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -210,6 +217,7 @@ def test_what_makes_no_sense_is_a_usage_error(served, arguments, said):
     assert (process.returncode, said in errors) == (2, True), errors
 
 
+@pytest.mark.long
 def test_a_command_that_is_missing_or_ends_is_told(served):
     with watch(served, "--exec", "no-such-program") as process:
         _, errors = process.communicate(timeout=30)

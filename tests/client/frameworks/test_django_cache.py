@@ -26,6 +26,7 @@ def cache(configure):
     return Cache("", {})
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     "value",
     [0, -1, COUNTER_MAX, -COUNTER_MAX, 2**59, -(2**70), True, False, HTTPStatus.OK, 1.0, "1", b"1", None],
@@ -40,6 +41,7 @@ def test_a_value_keeps_its_type_and_only_small_integers_are_counters(cache, stor
     assert (store.get_entry(KEY).type != PICKLED) == (type(value) is int and abs(value) < 2**59)
 
 
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("is_pickled", [False, True])
 @pytest.mark.parametrize(
     ("value", "delta"),

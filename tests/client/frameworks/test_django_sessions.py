@@ -62,6 +62,7 @@ def test_the_async_methods_work(cookie):
     asyncio.run(login_and_logout())
 
 
+@pytest.mark.long
 def test_no_part_of_a_key_is_a_cookie(store):
     id_ = saved(user="ada").session_key.partition(".")[0]
     key = only_entry(store).key

@@ -100,6 +100,7 @@ SLOW_REQUESTS = {
 }
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("is_permanent", [False, True])
 @pytest.mark.parametrize("slow", SLOW_REQUESTS)
 @pytest.mark.parametrize("logout", LOGOUTS)
@@ -188,6 +189,7 @@ def test_requests_that_use_no_session_need_no_node(dead_url, tmp_path):
     assert "Set-Cookie" not in failed.headers, "an outage logs nobody out"
 
 
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize(
     "use",
     [
@@ -279,6 +281,7 @@ STEPS = [
 ]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "config",
     [

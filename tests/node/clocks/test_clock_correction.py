@@ -128,6 +128,7 @@ def created(hand: Hand, key: Key) -> bool:
     return isinstance(hand.results[ticket], Written)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("wrong_ms", [-FIVE_MINUTES_MS, FIVE_MINUTES_MS], ids=["behind", "ahead"])
 @pytest.mark.parametrize("goes", [leaves, goes_down])
 def test_what_has_expired_stays_so_and_what_is_live_stays_so_when_one_of_three_goes(
@@ -239,6 +240,7 @@ def test_a_correction_whose_commit_failed_is_written_again() -> None:
     assert wrong.store.get_meta(META_CORRECTION) is not None
 
 
+@pytest.mark.long
 def test_a_clock_that_one_peer_has_corrected_does_not_expire_values_with_that_peer() -> None:
     hands = [Hand("n0"), Hand("n1", seeds=["n0"]), Hand("n2", seeds=["n0"], wall_ms=WALL_MS - TEN_YEARS_MS)]
     _, ahead, behind = hands

@@ -34,6 +34,7 @@ def come_back(trio: Trio) -> None:
     trio.heal()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("key", [STR, X])
 def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None:
     trio = Trio(1)
@@ -51,6 +52,7 @@ def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None
     assert shown(trio, key) == [b"21"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("key", [STR, X])
 @pytest.mark.parametrize("added", [0, 1])
 def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key, added: int) -> None:
@@ -76,6 +78,7 @@ def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key,
     assert shown(trio, key) == [b"%d" % (30 + added)] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_forgotten: bool) -> None:
     trio = Trio(1)
@@ -101,6 +104,7 @@ def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_for
     assert shown(trio, STR) == [b"31"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_past", [False, long(True)])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bool) -> None:
@@ -125,11 +129,13 @@ def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bo
     assert shown(trio, STR) == shown(trio, X) == [b"5"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, len(late_news.CASES)])
 def test_what_a_forgotten_node_holds_still_ends_with_a_ttl_that_nobody_removed(seed: int) -> None:
     late_news.ended_while_forgotten(seed)
 
 
+@pytest.mark.long
 def test_what_a_forgotten_node_wrote_outlasts_a_ttl_that_was_removed() -> None:
     late_news.kept_while_forgotten(0)
 
@@ -144,6 +150,7 @@ def test_a_member_that_has_not_collected_a_counter_yet_does_not_give_its_ttl_to_
     assert without_outdated_end(anew, theirs, Frontier(2)) is theirs, "an end that is news counts"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, *map(long, range(1, 8))])
 def test_the_cluster_answers_as_one_server_after_a_comeback(seed: int) -> None:
     assert comebacks.run(seed)

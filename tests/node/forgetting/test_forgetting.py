@@ -126,6 +126,7 @@ def test_two_members_without_a_link_do_not_stop_it() -> None:
     assert [is_gone(hand, kv("a")) for hand in hands] == [True] * 3
 
 
+@pytest.mark.long
 def test_who_leads_names_the_members_that_do_not_answer_it() -> None:
     hands, leader = three_with_a_tombstone(frontier_interval_ms=20_000)
     run(hands, 22_000, drops=lambda send: isinstance(codec.decode(send.data), m.ClockTold))
@@ -136,6 +137,7 @@ def test_who_leads_names_the_members_that_do_not_answer_it() -> None:
     assert leader.replica.retirement().held_up_by == ()
 
 
+@pytest.mark.long
 def test_a_leader_that_restarts_after_rounds_that_failed_is_answered() -> None:
     hands, leader = three_with_a_tombstone(frontier_interval_ms=61_000)
     run(hands, 80_000, drops=lambda send: isinstance(codec.decode(send.data), m.ClockTold))
@@ -170,6 +172,7 @@ def test_who_was_away_brings_nothing_back_and_keeps_what_only_it_had(key: Key) -
     assert len(roots(hands)) == 1
 
 
+@pytest.mark.sampled(1)
 @EACH_KIND
 def test_a_message_that_comes_after_all_have_forgotten_brings_nothing_back(key: Key) -> None:
     one, two, _ = hands = three()
@@ -192,6 +195,7 @@ def test_a_message_that_comes_after_all_have_forgotten_brings_nothing_back(key: 
     assert [hand.bodies(key) for hand in hands] == [[]] * 3
 
 
+@pytest.mark.long
 def test_a_tombstone_that_comes_back_to_one_node_goes_again() -> None:
     """However it came there. Its frontier is in effect already, and no other one will follow."""
     one, two, _ = hands = three()
@@ -211,6 +215,7 @@ def test_a_tombstone_that_comes_back_to_one_node_goes_again() -> None:
     assert len(roots(hands)) == 1
 
 
+@pytest.mark.long
 def test_a_clock_that_was_ahead_once_neither_stops_expiry_nor_ends_live_values() -> None:
     """A day later it is set right; then its node is cut off from the others, and goes by what it knows."""
     one = quick("n1", wall_ms=WALL_MS + DAY_MS)
@@ -233,6 +238,7 @@ def test_a_clock_that_was_ahead_once_neither_stops_expiry_nor_ends_live_values()
     assert [is_gone(hand, kv("short")) for hand in hands] == [True] * 3
 
 
+@pytest.mark.long
 @EACH_KIND
 @pytest.mark.parametrize("sizes", [(1, 1), long((2, 1))])
 @pytest.mark.parametrize("deleting", [0, 1])
@@ -271,6 +277,7 @@ def test_two_sides_that_forgot_each_other_bring_no_delete_back(
     assert len(roots(hands)) == 1
 
 
+@pytest.mark.long
 def test_dues_are_added_at_once_and_right_after_a_restart() -> None:
     """Until all rows have theirs, nothing is removed, and exchanges find what others have forgotten."""
     old = quick()
@@ -318,6 +325,7 @@ def test_a_write_after_the_delete_was_forgotten_wins_although_its_clock_is_slow(
     assert [hand.bodies(kv("a")) for hand in hands] == [[b"2"]] * 3
 
 
+@pytest.mark.long
 def test_a_write_of_a_new_node_with_a_slow_clock_wins_over_a_tombstone_that_is_left() -> None:
     """A node that was away when all others forgot still has the tombstone. Two nodes correct no clock."""
     one, two, third = three()
@@ -337,6 +345,7 @@ def test_a_write_of_a_new_node_with_a_slow_clock_wins_over_a_tombstone_that_is_l
     assert [hand.bodies(kv("a")) for hand in hands] == [[b"2"]] * 4
 
 
+@pytest.mark.long
 def test_a_node_that_lost_rows_neither_forgets_nor_revives_what_others_know_better() -> None:
     one, two, third = hands = three()
     one.write(kv("deleted"), b"1")
@@ -464,6 +473,7 @@ def test_a_peer_that_names_the_last_frontier_breaks_nothing() -> None:
     assert one.replica.retirement().frontier == NUMBER_MAX
 
 
+@pytest.mark.long
 def test_the_end_of_a_set_stays_until_all_members_have_removed_its_elements(monkeypatch):
     """An element that comes from a slow member would else be there again, and never end."""
     whole = make_whole(Kind.SET, b"session")

@@ -4,6 +4,8 @@
 delete, and who has a session sees nothing again that it has seen gone.
 """
 
+import pytest
+
 from kvgossip.model.frontier import FIRST
 from kvgossip.model.ids import Key, Kind
 from kvgossip.model.tokens.session import Session, decode_session, encode_session
@@ -61,6 +63,7 @@ def is_clock(send: Send) -> bool:
     return isinstance(codec.decode(send.data), m.ClockShare | m.ClockShared)
 
 
+@pytest.mark.long
 @EACH_KIND
 def test_who_follows_a_key_at_that_member_is_told_that_it_was_deleted(key: Key) -> None:
     *others, away = hands = forgotten(key)
@@ -73,6 +76,7 @@ def test_who_follows_a_key_at_that_member_is_told_that_it_was_deleted(key: Key) 
     assert (client.held, client.anew) == ({}, [])
 
 
+@pytest.mark.long
 @EACH_KIND
 def test_who_comes_back_to_that_member_while_it_is_judged_misses_no_delete(key: Key) -> None:
     *others, away = hands = forgotten(key)
@@ -91,6 +95,7 @@ def test_who_comes_back_to_that_member_while_it_is_judged_misses_no_delete(key: 
     assert (client.held, client.anew) == ({}, [watching.FORGOTTEN])
 
 
+@pytest.mark.long
 @EACH_KIND
 def test_a_session_that_saw_a_value_gone_does_not_see_it_again(key: Key) -> None:
     *others, away = hands = forgotten(key)
@@ -132,6 +137,7 @@ def test_a_value_beside_a_new_one_counts_too() -> None:
     assert reader.read(away, key) is None
 
 
+@pytest.mark.long
 @EACH_KIND
 def test_what_a_judged_member_shows_no_other_forgotten_member_undoes(key: Key) -> None:
     """Also after a restart: one has removed the value, and the other one still has it."""
@@ -148,6 +154,7 @@ def test_what_a_judged_member_shows_no_other_forgotten_member_undoes(key: Key) -
     assert late.read(like_it, key) is None
 
 
+@pytest.mark.long
 def test_a_member_that_stays_alone_while_it_is_judged_serves_its_sessions_again() -> None:
     """Nobody is left who could end it, and there is no tombstone to agree on."""
     key = kv("a")

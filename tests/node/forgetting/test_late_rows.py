@@ -40,6 +40,7 @@ def next_sweep_ms(hand: Hand) -> int:
     return (hand.now.wall_ms // (2 * KEPT_MS) + 2) * 2 * KEPT_MS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("key", [kv("a"), mv("a")], ids=["kv", "mv"])
 @pytest.mark.parametrize("opener", [0, 1], ids=["the other node opens", "the restarted node opens"])
 def test_a_node_that_restarted_during_a_sweep_soon_loses_the_expired_values_too(
@@ -61,6 +62,7 @@ def test_a_node_that_restarted_during_a_sweep_soon_loses_the_expired_values_too(
         hand.replica.check_invariants()
 
 
+@pytest.mark.long
 def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() -> None:
     hands = two(replace(TUNING, exchange_interval_ms=600_000))
     sweep_ms = next_sweep_ms(hands[0])
@@ -74,6 +76,7 @@ def test_a_node_that_missed_a_sweep_does_not_wait_for_the_periodic_exchange() ->
     assert [hand.replica.get(kv("a")) for hand in hands] == [None, None]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lasts_ms", [-KEPT_MS // 2, 10 * KEPT_MS], ids=["just expired", "live"])
 def test_a_lost_value_that_no_sweep_can_have_removed_is_repaired(lasts_ms: int) -> None:
     one, other = hands = two()

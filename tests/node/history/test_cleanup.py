@@ -1,5 +1,7 @@
 """The history stays within its limits, and a purge reaches every copy."""
 
+import pytest
+
 from kvgossip.node.history import cleanup
 from kvgossip.node.writing.changes import Purge, Touch
 from tests.node.hand import Hand, kv, mv, roots, run, with_tuning
@@ -12,6 +14,7 @@ def holds(hand, secret):
     return any(secret in value.body for value in stored(hand, KEY))
 
 
+@pytest.mark.long
 def test_a_key_shows_its_limit_of_versions_and_stores_at_most_a_quarter_more():
     hand = Hand()
     keep(hand, versions=8)
@@ -45,6 +48,7 @@ def test_the_limit_never_removes_a_current_sibling():
     assert read(hand, key)[2].record.node == "n1"
 
 
+@pytest.mark.long
 def test_after_the_retention_period_every_row_of_the_history_is_gone():
     tuning = with_tuning(frontier_interval_ms=2_000, expired_kept_ms=10_000)
     one, two = hands = cluster(tuning=tuning, keep_ms=5_000)

@@ -176,6 +176,7 @@ def test_empty_nodes_that_start_together_serve_at_once_and_are_whole() -> None:
     assert not any(map(events, hands)), "nobody needs to know"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("round_", range(4))
 def test_a_first_write_while_nodes_still_meet_keeps_none_of_them_from_serving(round_: int) -> None:
     """It reaches others before they have said Hello, so they seem to hold data, each to the other."""
@@ -205,6 +206,7 @@ def test_a_node_whose_seeds_do_not_answer_serves_alone_and_does_not_pass_for_who
     assert again.store.tree.root.row_count == KEYS + 1
 
 
+@pytest.mark.long
 def test_a_first_node_goes_on_serving_when_the_others_come() -> None:
     one = Hand("n1", seeds=("n2", "n3"))
     run([one], 1_500)
@@ -242,6 +244,7 @@ def test_a_restart_in_the_middle_of_the_copy_waits_again() -> None:
     assert again.store.tree.root.row_count == KEYS
 
 
+@pytest.mark.long
 def test_after_a_restart_another_half_copy_is_no_whole_one() -> None:
     """A node has forgotten that the other one copies, too: its directory does not say."""
     one = filled()
@@ -257,6 +260,7 @@ def test_after_a_restart_another_half_copy_is_no_whole_one() -> None:
         assert not is_ready(three)
 
 
+@pytest.mark.long
 def test_if_the_others_vanish_a_node_serves_its_half_and_says_that_it_is_one() -> None:
     one, two = filled(), Hand("n2", seeds=("n1",), start=3, tuning=SLOW)
     copies_half(one, two)
@@ -271,6 +275,7 @@ def test_if_the_others_vanish_a_node_serves_its_half_and_says_that_it_is_one() -
     assert two.store.tree.root.row_count == KEYS
 
 
+@pytest.mark.long
 def test_two_halves_of_a_copy_make_no_whole_one() -> None:
     """Two new nodes copy from the same one, which stops. Each has all that the other one has."""
     one = filled()
@@ -289,6 +294,7 @@ def test_two_halves_of_a_copy_make_no_whole_one() -> None:
     run_until(lambda: is_whole(two) and is_whole(three), [two, three], 30_000)
 
 
+@pytest.mark.long
 def test_an_empty_node_does_not_take_a_half_copy_for_a_whole_one() -> None:
     """The only seed of a new node is one that is copying itself."""
     one, two = filled(), Hand("n2", seeds=("n1",), start=3, tuning=SLOW)
@@ -302,6 +308,7 @@ def test_an_empty_node_does_not_take_a_half_copy_for_a_whole_one() -> None:
     assert is_whole(three)
 
 
+@pytest.mark.long
 def test_new_nodes_do_not_take_themselves_for_complete_while_the_one_with_the_data_is_slow() -> None:
     """They have its Hello, and nothing else for seconds."""
     one = filled()
@@ -320,6 +327,7 @@ def test_new_nodes_do_not_take_themselves_for_complete_while_the_one_with_the_da
     assert roots([two, three]) == roots([one])
 
 
+@pytest.mark.long
 def test_an_empty_node_is_no_complete_copy_before_it_has_said_that_it_copies() -> None:
     """A new node opens an exchange with another one that does not have its member record yet."""
     one = filled()
@@ -339,6 +347,7 @@ def test_an_empty_node_is_no_complete_copy_before_it_has_said_that_it_copies() -
     assert roots([two, three]) == roots([one])
 
 
+@pytest.mark.long
 def test_a_new_node_waits_for_the_first_write_that_it_was_told_of() -> None:
     """Another member of its cluster, which has deleted and forgotten all, has not got that write yet."""
     one, two = Hand("n1", seeds=("n2",)), Hand("n2", seeds=("n1",), start=2)
@@ -363,6 +372,7 @@ def test_a_new_node_waits_for_the_first_write_that_it_was_told_of() -> None:
     assert three.bodies(kv("a")) == [b"1"]
 
 
+@pytest.mark.long
 def test_new_disks_where_members_were_are_no_complete_copies() -> None:
     """All nodes restart at once, three of five with an empty disk. Each is still known as what it was."""
     names = [f"n{i}" for i in range(1, 6)]
@@ -410,6 +420,7 @@ def test_first_nodes_do_not_copy_from_a_newcomer_that_has_only_joined_them(secon
     assert three.bodies(kv("a")) == [b"1"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seeds_of_three", [("n1", "n2"), ("n2",)], ids=["both", "a chain"])
 def test_empty_nodes_wait_if_the_one_with_the_data_stalls_after_its_first_hello(
     seeds_of_three: tuple[str, ...],
@@ -447,6 +458,7 @@ def test_a_new_cluster_whose_rows_were_all_garbage_collected_serves_after_a_rest
     run_until(lambda: all(map(is_ready, again)) and all(map(is_whole, again)), again, 3_000)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("seeds_of_three", "wait_ms"),
     [(("n1", "n2"), 2 * GIVEN_UP_MS), (("n2",), GIVEN_UP_MS - 5_000)],
@@ -468,6 +480,7 @@ def test_a_restart_does_not_complete_a_copy_whose_source_never_became_a_member(
     assert roots([two, again]) == roots([one])
 
 
+@pytest.mark.long
 def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> None:
     one = filled()
     two = Hand("n2", seeds=("n1", "n3"), start=3, tuning=SLOW)
@@ -481,6 +494,7 @@ def test_restarted_nodes_complete_each_other_once_their_source_is_removed() -> N
     run_until(lambda: all(map(is_whole, again)), again, 30_000)
 
 
+@pytest.mark.long
 def test_an_empty_cluster_that_joins_one_with_data_copies_and_is_no_complete_copy() -> None:
     """Two new nodes were cut off from the start. A third has only heard that there is data."""
     one = filled()
@@ -497,6 +511,7 @@ def test_an_empty_cluster_that_joins_one_with_data_copies_and_is_no_complete_cop
     assert roots(new) == roots([one])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "order", [order if order == (0, 1, 2) else long(order) for order in permutations(range(3))], ids=str
 )

@@ -1,5 +1,7 @@
 """Which nodes are one cluster: who is asked for or known, and not who has a remembered address."""
 
+import pytest
+
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address
 from kvgossip.node.members.kinship import META_CLUSTER
@@ -14,6 +16,7 @@ def ids(hands: list[Hand]) -> set[str]:
     return {hand.replica.status().cluster_id for hand in hands}
 
 
+@pytest.mark.long
 def test_a_cluster_does_not_merge_with_whoever_has_the_address_of_a_node_that_is_gone() -> None:
     ours = [Hand("n1"), Hand("n2", seeds=("n1",), start=2), Hand("n3", seeds=("n1",), start=3)]
     run(ours, 3_000)

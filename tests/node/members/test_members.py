@@ -1,5 +1,7 @@
 """Membership through the replica: what rides behind data, what the disk keeps, and who is forgotten."""
 
+import pytest
+
 from kvgossip.config import Tuning
 from kvgossip.model.member import EPHEMERAL_TAG, MemberState
 from kvgossip.node.contract.effects import Send
@@ -132,6 +134,7 @@ def test_what_comes_and_goes_is_told_and_is_not_written_to_the_disk() -> None:
     assert kept.load.memory_bytes == 0
 
 
+@pytest.mark.long
 def test_a_member_tells_how_much_it_holds_and_how_old_that_may_be() -> None:
     one, two = cluster(2)
     one.write(kv("a"), b"1")
@@ -153,6 +156,7 @@ def test_a_member_tells_how_much_it_holds_and_how_old_that_may_be() -> None:
     assert table_of(again).me.staleness_ms == 120_000, "it has compared nothing since it started"
 
 
+@pytest.mark.long
 def test_a_zombie_is_seen_as_such_by_all_and_no_exchange_is_made_with_it() -> None:
     """It is alive, and cannot serve."""
     one, two, three = hands = cluster(3)
@@ -248,6 +252,7 @@ def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     assert "n3" not in states(new)
 
 
+@pytest.mark.long
 def test_an_ephemeral_member_is_forgotten_half_a_minute_after_it_is_down() -> None:
     hands = cluster(5)
     hands[4].replica.set_tags((EPHEMERAL_TAG,), hands[4].now)
@@ -258,6 +263,7 @@ def test_an_ephemeral_member_is_forgotten_half_a_minute_after_it_is_down() -> No
     assert states(hands[0]) == {"n1": "alive", "n2": "alive", "n3": "alive", "n4": "down"}
 
 
+@pytest.mark.long
 def test_a_machine_that_is_set_up_again_under_another_address_replaces_its_earlier_instance() -> None:
     """One advertised its host name, and the other advertises its IP address."""
     hands = [*cluster(3)[1:], Hand("10.0.0.1", node="n1", seeds=("n2",), start=4)]
@@ -270,6 +276,7 @@ def test_a_machine_that_is_set_up_again_under_another_address_replaces_its_earli
     assert all([status.state for status in hand.replica.members(hand.now)] == ["alive"] * 3 for hand in hands)
 
 
+@pytest.mark.long
 def test_a_frozen_node_blames_nobody_on_its_return_and_is_alive_everywhere_within_5_s() -> None:
     hands = cluster(5)
     frozen, rest = hands[0], hands[1:]

@@ -37,6 +37,7 @@ def restarted(hand: Hand, *seeds: str, start: int) -> Hand:
     return Hand(name, seeds=seeds, store=hand.store.reopen(), start=start, wall_ms=hand.wall_ms + hand.ms)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wall_ms", [WALL_MS - 60_000, LATER_MS + 60_000])
 @pytest.mark.parametrize("has_written", [False, True])
 def test_a_new_node_whose_seeds_belong_to_two_clusters_joins_one(wall_ms: int, has_written: bool) -> None:
@@ -57,6 +58,7 @@ def test_a_new_node_whose_seeds_belong_to_two_clusters_joins_one(wall_ms: int, h
     assert len(ids([*ours, *theirs, again])) == 2, "nor does it ask the other one later"
 
 
+@pytest.mark.long
 def test_new_nodes_with_the_same_seeds_in_two_clusters_do_not_connect_them() -> None:
     """They know each other before a seed of either cluster is up."""
     for round_ in range(10):
@@ -163,6 +165,7 @@ def test_a_backup_of_one_cluster_does_not_bring_it_to_its_seeds(is_empty: bool) 
     assert holds(theirs[0], "a1") == [False]
 
 
+@pytest.mark.long
 def test_empty_nodes_take_over_the_identity_of_a_restored_one() -> None:
     """Two of them have met before. All have the same seeds, as with the same command on each machine."""
     ours = cluster("a1", "a2", "a3", start=1)

@@ -3,6 +3,8 @@
 from dataclasses import replace
 from random import Random
 
+import pytest
+
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.model.clock import NodeClock
 from kvgossip.model.dot import Dot
@@ -26,6 +28,7 @@ def read(token: str, checkpoints: Checkpoints, present: NodeClock | None = None)
     return decode_token(SECRET, token, lambda name: checkpoints.find(name, present or NodeClock()))
 
 
+@pytest.mark.long
 def test_a_token_is_short_and_exact_for_any_number_of_writers() -> None:
     checkpoints, tokens = Checkpoints(), {}
     for count in range(0, 2_000, 40):
@@ -65,6 +68,7 @@ def test_few_checkpoints_are_kept_and_those_in_use_stay() -> None:
     assert len(list(checkpoints)) == CHECKPOINTS_MAX
 
 
+@pytest.mark.long
 def test_many_new_writers_cause_a_frontier_although_nothing_is_deleted() -> None:
     hand = Hand(tuning=with_tuning(frontier_interval_ms=1_200))
     lengths = []

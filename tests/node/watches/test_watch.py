@@ -367,6 +367,7 @@ def test_the_last_changes_are_known_until_there_are_too_many():
     recent.check_invariants()
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(20))
 def test_the_last_changes_have_each_key_once_and_in_order(monkeypatch: pytest.MonkeyPatch, seed: int):
     for name, limit in (("KEYS_MAX", 12), ("MARK_EVERY", 2), ("MARKS_MAX", 8)):
@@ -391,6 +392,7 @@ def test_the_last_changes_have_each_key_once_and_in_order(monkeypatch: pytest.Mo
                 assert found[len(found) - len(since) :] == list(since)
 
 
+@pytest.mark.long
 def test_one_key_that_changes_for_ever_takes_no_more_and_more_memory():
     recent, clock = Recent(NodeClock()), NodeClock()
     recent.note([kv("early")], clock)
@@ -450,6 +452,7 @@ def test_a_row_that_cannot_be_read_keeps_the_token_where_it_is(monkeypatch):
     assert decode_token(SECRET, client.token, hand.replica.find_frontier).clock != before
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(30))
 def test_a_connection_may_break_behind_any_event(seed, monkeypatch):
     """Whatever the client has been shown, nothing of it stays that was deleted meanwhile."""

@@ -40,6 +40,7 @@ def test_the_node_says_that_its_disk_is_full_while_it_takes_deletes() -> None:
     hand.write(kv("a"), b"2")
 
 
+@pytest.mark.long
 def test_deletes_of_peers_are_merged_and_their_values_come_once_there_is_room() -> None:
     one, two = Hand(), Hand("n2", seeds=["n1"])
     one.write(kv("old"), b"1")
@@ -84,6 +85,7 @@ def is_a(send: Send, kind: type) -> bool:
     return isinstance(codec.decode(send.data), kind)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("holds_old_values", [False, True])
 def test_a_node_that_reports_a_full_disk_is_sent_deletes_and_not_the_values(holds_old_values: bool) -> None:
     one, two = pair_with_full_second(holds_old_values=holds_old_values)
@@ -101,6 +103,7 @@ def test_a_node_that_reports_a_full_disk_is_sent_deletes_and_not_the_values(hold
     assert one.replica.status().clock == two.replica.status().clock
 
 
+@pytest.mark.long
 def test_a_delete_reaches_a_full_node_by_an_exchange_if_its_rumor_is_lost() -> None:
     one, two = pair_with_full_second()
     two.store.why_full = "no room"
@@ -110,6 +113,7 @@ def test_a_delete_reaches_a_full_node_by_an_exchange_if_its_rumor_is_lost() -> N
     assert two.bodies(kv("old")) == []
 
 
+@pytest.mark.long
 def test_a_node_that_is_wrongly_taken_for_full_gets_a_probe_and_never_claims_what_was_withheld() -> None:
     one, two = pair_with_full_second()
     dots = {kv(f"k{number}"): one.write(kv(f"k{number}"), b"n").dot for number in range(VALUES)}

@@ -69,6 +69,7 @@ def history(seed: int) -> list[object]:
     return [*seen, hand.results, hand.take_messages(), hand.replica.status()]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
     ("owner", "name"), [(Staging, "stage_value"), (local_writes, "_stage_plain")], ids=["merge", "write"]

@@ -281,6 +281,7 @@ def test_an_entry_that_has_seen_later_dots_of_this_node_is_taken_and_shows_a_cop
     assert any(event.name == "writer-renewed" for event in two.events)
 
 
+@pytest.mark.long
 def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
     """Its old self is a member at its own address: a Hello to that would show it as a copy of itself."""
     one, two, three = Hand("n1"), Hand("n2", seeds=["n1"]), Hand("n3", seeds=["n1"])

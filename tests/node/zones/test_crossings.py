@@ -35,6 +35,7 @@ def test_periodic_anti_entropy_adds_little_to_a_steady_stream_of_writes() -> Non
     assert 300 <= sites.entries.total() <= 330
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("names", "cut_ms", "profile"),
     [
@@ -58,6 +59,7 @@ def test_what_was_written_during_a_partition_crosses_once(names: str, cut_ms: in
     assert all(lacked_count <= count <= 1.1 * lacked_count for count in sites.entries.values())
 
 
+@pytest.mark.long
 def test_periodic_rounds_do_not_repeat_a_long_heal() -> None:
     sites = Sites(TWO, tuning=with_tuning(exchange_interval_ms=2_000), bytes_per_ms=125)
     sites.isolate_zones()
@@ -69,6 +71,7 @@ def test_periodic_rounds_do_not_repeat_a_long_heal() -> None:
     assert 400 <= sites.entries["b"] <= 440
 
 
+@pytest.mark.long
 def test_periodic_rounds_do_not_repeat_a_backlog_of_writes() -> None:
     sites = Sites(TWO, tuning=with_tuning(exchange_interval_ms=2_000), bytes_per_ms=125)
     sites.write("a2", named("k", 400), size=3_000)
@@ -77,6 +80,7 @@ def test_periodic_rounds_do_not_repeat_a_backlog_of_writes() -> None:
     assert 400 <= sites.entries["b"] <= 440
 
 
+@pytest.mark.long
 def test_large_values_cross_once_and_small_writes_overtake_them() -> None:
     sites = Sites(TWO, tuning=with_tuning(exchange_interval_ms=2_000), bytes_per_ms=125)
     sites.write("a2", named("large", 4), size=400_000)
@@ -87,6 +91,7 @@ def test_large_values_cross_once_and_small_writes_overtake_them() -> None:
     assert 4 * 400_000 <= sites.chunk_bytes["b"] <= 4 * 440_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("old", "new", "pause_ms"), [("a1 a2 a3", "b3 b2 b1", 0), ("a1 a2 b1 b2", "c3 c2 c1", 1_000)]
 )
@@ -102,6 +107,7 @@ def test_the_nodes_of_a_new_zone_share_one_copy(old: str, new: str, pause_ms: in
     assert 200 <= sites.entries[new[0]] <= 220
 
 
+@pytest.mark.long
 def test_a_new_node_copies_from_its_own_zone_although_its_seed_is_in_another() -> None:
     sites = Sites("a1 a2 b1 b2")
     sites.write("a1", named("k", 200))
@@ -112,6 +118,7 @@ def test_a_new_node_copies_from_its_own_zone_although_its_seed_is_in_another() -
     assert sites.entries["b"] == 200
 
 
+@pytest.mark.long
 def test_a_gateway_that_was_away_catches_up_from_its_own_zone() -> None:
     sites = Sites("a1 a2 b1 b2")
     stopped = sites.stop("b1")
@@ -124,6 +131,7 @@ def test_a_gateway_that_was_away_catches_up_from_its_own_zone() -> None:
     assert sites.entries["b"] == 200
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("names", ["n1 n2 n3", "a1 a2 a3"])
 def test_a_cluster_with_one_zone_has_no_gateway(names: str) -> None:
     sites = Sites(names)
@@ -134,6 +142,7 @@ def test_a_cluster_with_one_zone_has_no_gateway(names: str) -> None:
     assert not sites.messages["GatewayAsk"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("hot_bytes", "other_bytes"), [(5_000, 100), (300_000, 100_000)])
 def test_a_value_that_is_overwritten_while_it_crosses_delays_no_other_write(
     hot_bytes: int, other_bytes: int

@@ -19,6 +19,7 @@ INTERVAL_MS = Tuning().exchange_interval_ms
 NO_PERIODIC_ROUNDS = with_tuning(exchange_interval_ms=600_000)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("failed", ["b1", "b1 b2"])
 @pytest.mark.parametrize("size", [100, 100_000])
 def test_the_writer_tries_another_node_within_seconds(failed: str, size: int) -> None:
@@ -32,6 +33,7 @@ def test_the_writer_tries_another_node_within_seconds(failed: str, size: int) ->
     assert sites.entries["b"] + sites.chunk_bytes["b"] // size == 2
 
 
+@pytest.mark.long
 def test_a_write_crosses_although_its_writer_died_first() -> None:
     sites = Sites(TWO, tuning=with_tuning(suspicion_mult=60))
     sites.cut("a2", "b1 b2 b3")
@@ -43,6 +45,7 @@ def test_a_write_crosses_although_its_writer_died_first() -> None:
     assert sites.entries["b"] == 1
 
 
+@pytest.mark.long
 def test_a_write_spreads_although_the_gateway_died_after_acknowledging_it() -> None:
     sites = Sites(TWO, tuning=NO_PERIODIC_ROUNDS)
     sites.cut("b1", "b2 b3")
@@ -53,6 +56,7 @@ def test_a_write_spreads_although_the_gateway_died_after_acknowledging_it() -> N
     sites.wait(sites.are_equal, 20_000)
 
 
+@pytest.mark.long
 def test_a_writer_that_cannot_reach_a_zone_has_its_gateway_deliver() -> None:
     sites = Sites(TWO, tuning=NO_PERIODIC_ROUNDS)
     sites.cut("a2", "b1 b2 b3")
@@ -62,6 +66,7 @@ def test_a_writer_that_cannot_reach_a_zone_has_its_gateway_deliver() -> None:
     sites.wait(sites.are_equal, 3_000)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bridge", [long("a1 b3"), long("a3 b1"), "a3 b2"])
 def test_a_single_link_between_any_two_nodes_is_enough(bridge: str) -> None:
     sites = Sites(TWO)
@@ -76,6 +81,7 @@ def test_a_single_link_between_any_two_nodes_is_enough(bridge: str) -> None:
     sites.wait(sites.are_equal, 3 * INTERVAL_MS)
 
 
+@pytest.mark.long
 def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> None:
     sites = Sites(TWO)
     sites.cut("a3", "a1 a2")
@@ -84,6 +90,7 @@ def test_a_node_that_is_cut_off_from_its_own_zone_syncs_through_another() -> Non
     sites.wait(sites.are_equal, 3 * INTERVAL_MS)
 
 
+@pytest.mark.long
 def test_a_zone_that_is_split_in_two_syncs_through_another() -> None:
     """Random choices almost never fall on another zone here, and each node still reaches a neighbor."""
     sites = Sites("a1 a2 a3 a4 b1", tuning=with_tuning(cross_zone_share=0.001, suspicion_mult=600))
@@ -107,6 +114,7 @@ def test_a_zone_without_a_healthy_node_does_not_depend_on_its_gateway() -> None:
     sites.wait(lambda: "a2" in sites.holders(key), 3 * INTERVAL_MS)
 
 
+@pytest.mark.long
 def test_two_zones_that_cannot_reach_each_other_sync_through_a_third() -> None:
     sites = Sites("a1 a2 b1 b2 c1 c2")
     sites.cut("a1 a2", "c1 c2")
@@ -124,6 +132,7 @@ def test_a_new_node_copies_from_another_zone_if_it_cannot_reach_its_own() -> Non
     sites.wait(sites.are_equal, INTERVAL_MS)
 
 
+@pytest.mark.long
 def test_a_new_node_gets_past_unreachable_sources_although_periodic_rounds_are_frequent() -> None:
     sites = Sites("a1 b1 b2 b3", tuning=with_tuning(exchange_interval_ms=1_000, suspicion_mult=600))
     sites.write("a1", named("k", 50))
@@ -148,6 +157,7 @@ def test_a_node_that_is_bootstrapping_is_not_the_gateway() -> None:
     sites.wait(lambda: "b1" in sites.holders(key), 200)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("goal", [Goal(Part.ALL), Goal(1, "b")])
 def test_copies_in_other_zones_are_confirmed_after_one_round_trip_even_for_an_overwritten_write(
     goal: Goal,
@@ -165,6 +175,7 @@ def test_copies_in_other_zones_are_confirmed_after_one_round_trip_even_for_an_ov
     assert copies.is_reached
 
 
+@pytest.mark.long
 def test_a_session_that_waits_for_a_missed_write_gets_it_through_the_gateway() -> None:
     sites = Sites(TWO, tuning=with_tuning(exchange_interval_ms=600_000, suspicion_mult=60))
     sites.cut("a2", "b1 b2 b3")
@@ -196,6 +207,7 @@ def test_a_node_that_leaves_hands_over_what_no_other_zone_has(names: str) -> Non
     sites.wait(lambda: len(sites.holders(key)) == 3, 2_000)
 
 
+@pytest.mark.long
 def test_tombstones_are_collected_in_all_zones() -> None:
     sites = Sites(TWO, tuning=with_tuning(frontier_interval_ms=3_000))
     sites["a2"].write(kv("k"), b"value")

@@ -112,6 +112,7 @@ def test_entries_are_read_together_and_few_of_them_in_vain(
     assert 300 <= sum(reads) <= rows_max, reads
 
 
+@pytest.mark.long
 def test_what_an_empty_side_lacks_is_streamed_to_it_whoever_asks() -> None:
     for asks_empty in (True, False):
         full, empty = Side(1), Side(2)
@@ -124,6 +125,7 @@ def test_what_an_empty_side_lacks_is_streamed_to_it_whoever_asks() -> None:
         assert wire.comparison_bytes < 10 * 3_000, "a stream costs framing only"
 
 
+@pytest.mark.long
 def test_an_entry_crosses_the_wire_once() -> None:
     a, b = Side(1), Side(2)
     a.put_many((f"k{i}" for i in range(2_000)), b"old")
@@ -153,6 +155,7 @@ def test_the_cost_is_that_of_the_difference_not_of_the_data() -> None:
 # -- convergence -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("seed", range(40))
 def test_random_differences_are_settled_by_one_exchange(seed: int) -> None:
     a, b = diverged(seed)
@@ -167,6 +170,7 @@ def test_random_differences_are_settled_by_one_exchange(seed: int) -> None:
     b.store.check_invariants()
 
 
+@pytest.mark.sampled(7)
 @pytest.mark.parametrize("hash_count", [1, 2, 5, 40])
 @pytest.mark.parametrize("seed", range(10))
 def test_a_few_hashes_for_all_keys_change_nothing(seed: int, hash_count: int) -> None:
@@ -178,6 +182,7 @@ def test_a_few_hashes_for_all_keys_change_nothing(seed: int, hash_count: int) ->
     assert_honest(a, written)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(12))
 def test_with_every_third_frame_lost_one_exchange_settles_all_the_same(seed: int) -> None:
     a, b = diverged(seed, keys=400)
@@ -211,6 +216,7 @@ def test_half_of_all_frames_lost_is_a_matter_of_time_and_no_clock_lies(seed: int
     pytest.fail("not settled after 30 sessions")
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(20))
 def test_duplicated_and_reordered_frames_are_harmless(seed: int) -> None:
     a, b = diverged(seed, keys=200)
@@ -256,6 +262,7 @@ def test_no_frame_is_too_large_however_large_the_rows_of_one_range() -> None:
 # -- writes meanwhile, and the clock -----------------------------------------------------------------------
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(25))
 def test_writes_during_an_exchange_cost_a_repeat_at_most_and_no_clock_lies(seed: int) -> None:
     rng = Random(seed)
@@ -286,6 +293,7 @@ def test_writes_during_an_exchange_cost_a_repeat_at_most_and_no_clock_lies(seed:
     assert a.clock == b.clock
 
 
+@pytest.mark.long
 def test_a_row_that_is_forgotten_before_it_is_fetched_is_given_what_came_after_it() -> None:
     """Or the peer would take over a clock that speaks for an entry that it lacks."""
     few = with_tuning(rows_listed_max=4)
@@ -380,6 +388,7 @@ def test_an_exchange_with_a_refused_entry_takes_no_clock_over(refuses_at_asker: 
     assert refuser.clock == other.clock
 
 
+@pytest.mark.long
 def test_a_clock_of_many_replicas_and_ranges_travels_in_parts_that_fit_a_frame() -> None:
     a, b = Side(1), Side(2)
     ranges = tuple((2 * i, 2 * i) for i in range(1, CLOCK_RANGES_MAX + 1))

@@ -111,6 +111,7 @@ def compared(
     return m.Compared(9, request.sequence, children, rows, (), (), b"", undescribed)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("until", "answer", "match"), WRONG)
 def test_an_answer_that_does_not_fit_breaks_the_session(
     until: type, answer: Callable[[m.ExchangeRequest], m.ExchangeAnswer], match: str

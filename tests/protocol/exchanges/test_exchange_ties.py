@@ -70,6 +70,7 @@ def exchange(asking: Side, answering: Side, written: Written) -> Wire:
 KINDS = {"kv": kv, "mv": mv}
 
 
+@pytest.mark.sampled(12)
 @pytest.mark.parametrize("asks_later", [True, False], ids=["later-asks", "earlier-asks"])
 @pytest.mark.parametrize("beside_count", [0, 60], ids=["few-rows", "many-rows"])
 @pytest.mark.parametrize("counts", [(1, 1), (1, 2), (2, 1), (2, 2)], ids=str)
@@ -99,6 +100,7 @@ keys = st.sampled_from([kv("a"), kv("b"), kv("c"), kv("d"), mv("a"), mv("b")])
 writes = st.lists(st.tuples(st.sampled_from([0, 1]), keys, st.integers(1, 3)), min_size=2, max_size=6)
 
 
+@pytest.mark.long
 @settings(LAWS, max_examples=examples(150), derandomize=True)
 @given(
     rounds=st.lists(writes, min_size=1, max_size=2),

@@ -112,6 +112,7 @@ def test_an_incarnation_of_63_bits_is_no_message() -> None:
             codec.decode(codec.encode(claim(lair.victim, MemberState.DOWN, incarnation=incarnation)))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     "state", [MemberState.ALIVE, MemberState.SUSPECT, MemberState.DOWN, MemberState.LEFT]
 )

@@ -287,6 +287,7 @@ def rows_of(held: Table) -> set[tuple[object, ...]]:
     return {(x.replica, x.version, told) for x, told in (*peers, own)}
 
 
+@pytest.mark.long
 @LAWS
 @given(st.lists(told, max_size=8), st.lists(told, max_size=8))
 def test_fingerprints_are_equal_exactly_where_tables_agree(
@@ -296,6 +297,7 @@ def test_fingerprints_are_equal_exactly_where_tables_agree(
     assert (one.table.fingerprint == two.table.fingerprint) == (rows_of(one) == rows_of(two))
 
 
+@pytest.mark.long
 @LAWS
 @given(st.lists(told, max_size=8), st.randoms(use_true_random=False))
 def test_in_whatever_order_and_however_often_it_is_told_a_member_ends_up_the_same(

@@ -150,6 +150,7 @@ def test_a_member_that_only_one_node_cannot_hear_stays_alive() -> None:
         assert not [kind for kind, _ in hand.changes() if kind in ("down", "suspect")]
 
 
+@pytest.mark.long
 def test_half_of_the_cluster_is_alive_a_few_messages_after_the_heal() -> None:
     hands = acquainted(*range(1, 9))
     halves = {hand.replica: hand.replica <= 4 for hand in hands}

@@ -123,6 +123,7 @@ def test_a_round_trip_is_measured_by_the_targets_own_ack_only() -> None:
 # -- whom ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_each_member_is_probed_within_two_passes_and_none_more_than_its_share() -> None:
     hands = acquainted(*range(1, 21))
     hand = hands[0]
@@ -149,6 +150,7 @@ def test_a_member_that_is_late_by_its_history_comes_first() -> None:
     assert [message.target for _, message in of_type(hand, m.Ping) if isinstance(message, m.Ping)] == [17]
 
 
+@pytest.mark.long
 def test_who_stands_accused_is_looked_after_by_some_few_of_all_nodes() -> None:
     """Eight of a hundred on average, not all: or a suspect would be buried under pings."""
     hurried = 0

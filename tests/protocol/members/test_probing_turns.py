@@ -3,6 +3,8 @@
 from collections import Counter
 from random import Random
 
+import pytest
+
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberRow, MemberState, Standing
@@ -66,6 +68,7 @@ def test_a_successor_that_is_down_is_succeeded() -> None:
     assert Counter(prober.probe(60, dead=(2,)))[ReplicaId(3)] >= 30
 
 
+@pytest.mark.long
 def test_other_zones_get_their_share_of_the_probes_and_each_member_a_turn() -> None:
     zones = ["a"] * 4 + ["b"] * 10 + ["c"] * 10
     members = [member(number, zone) for number, zone in enumerate(zones, 1)]

@@ -119,6 +119,7 @@ def test_a_successor_that_hears_of_its_predecessor_forgets_it(state: object) -> 
     assert new.knows() == {1}
 
 
+@pytest.mark.long
 def test_one_that_returns_all_the_same_is_a_member_again() -> None:
     hands = replaced()
     run(hands, 0, WAIT_MS + 5_000)

@@ -97,6 +97,7 @@ def test_an_ended_one_and_one_that_was_taken_back_are_told_apart(tmp_path: Path)
     run(main())
 
 
+@pytest.mark.long
 def test_of_many_machines_at_once_one_gets_the_secret_and_all_others_the_reason(tmp_path: Path) -> None:
     async def main() -> None:
         async with inviter(tmp_path) as (node, folder):
@@ -115,6 +116,7 @@ def test_of_many_machines_at_once_one_gets_the_secret_and_all_others_the_reason(
     run(main())
 
 
+@pytest.mark.long
 def test_without_the_key_there_is_no_invitation(tmp_path: Path) -> None:
     """Whatever is sent, the answer is the 404 that everybody gets, and nothing is used up."""
 

@@ -149,6 +149,7 @@ def test_other_tasks_get_a_turn_between_large_frames() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_nodes_compress_between_zones_and_not_within_one() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

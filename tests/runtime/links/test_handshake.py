@@ -248,6 +248,7 @@ files = st.permutations([b"a" * 16, b"b" * 16, b"c" * 16]).flatmap(
 )
 
 
+@pytest.mark.long
 @given(dialler=files, acceptor=files)
 def test_a_dialler_reaches_whoever_uses_a_secret_that_it_holds(
     dialler: tuple[bytes, ...], acceptor: tuple[bytes, ...]

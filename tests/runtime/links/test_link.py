@@ -81,6 +81,7 @@ def test_an_unanswered_link_is_kept_alive_by_pings_and_needs_none_while_all_is_a
     run_with_two(main)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("frames", [1, long(50)])
 def test_a_frozen_peer_is_given_up_although_its_kernel_answers_and_is_reached_when_it_thaws(

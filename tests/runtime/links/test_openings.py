@@ -14,6 +14,7 @@ from kvgossip.runtime.loop import run
 from tests.runtime.peers import Peer, hang_dials, run_with_two, until
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_of_many_simultaneous_opens_exactly_one_link_is_kept_and_no_frame_is_lost(seed: int) -> None:
     async def main() -> None:

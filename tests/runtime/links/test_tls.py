@@ -110,6 +110,7 @@ def test_a_node_without_tls_is_told_why_it_gets_no_link(tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_with_an_authority_only_nodes_that_it_has_signed_get_a_link(tmp_path: Path) -> None:
     async def main() -> None:
         async with (
@@ -131,6 +132,7 @@ def test_with_an_authority_only_nodes_that_it_has_signed_get_a_link(tmp_path: Pa
     run(main())
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.usefixtures("quick_vote")
 @pytest.mark.parametrize("run", [run, asyncio.run])
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])

@@ -137,6 +137,7 @@ def events_of_the_code() -> set[str]:
     return found
 
 
+@pytest.mark.long
 def test_every_event_has_the_level_that_its_reader_needs() -> None:
     assert events_of_the_code() <= set(_LEVELS), "give each new event a level"
     assert level_of("peer-is-self") is Level.INFO, "our own manifests name a node among its seeds"

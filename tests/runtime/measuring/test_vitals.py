@@ -10,6 +10,7 @@ from kvgossip.runtime.measuring.vitals import VitalsMeter
 from kvgossip.store.rocks.space import VALUES_BYTES_MIN
 
 
+@pytest.mark.long
 @pytest.mark.linux
 def test_a_busy_processor_shows_and_an_idle_one_does_not() -> None:
     meter, started_s = VitalsMeter(None, lambda: 0), time.monotonic()

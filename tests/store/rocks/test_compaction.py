@@ -71,6 +71,7 @@ def test_rocksdb_compacts_by_itself_only_where_any_compaction_has_room() -> None
     assert not is_tight_for(1 << 40, RESERVE_BYTES + OWN_BYTES_MAX)
 
 
+@pytest.mark.long
 def test_a_compaction_without_room_is_left_out_and_due_as_soon_as_there_is_some(
     store: RocksStore, disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

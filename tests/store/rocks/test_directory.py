@@ -110,6 +110,7 @@ def test_a_start_that_was_cut_short_begins_again(tmp_path: Path) -> None:
     store.check_invariants()
 
 
+@pytest.mark.long
 def test_a_batch_written_by_another_thread_is_read_by_this_one(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     for i in range(50):

@@ -1,5 +1,6 @@
 """The note of where the dues begin never hides one."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ scans = st.one_of(
 )
 
 
+@pytest.mark.long
 @given(
     st.lists(st.one_of(st.tuples(st.just("commit"), keys, dues), st.tuples(st.just("scan"), scans, times)))
 )

@@ -216,6 +216,7 @@ def tables(path: Path) -> set[str]:
     return {file.name for file in own_files(path) if file.suffix == ".sst"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["deleted", "overwritten"])
 def test_a_compaction_frees_what_was_replaced_and_a_second_one_writes_nothing(
     tmp_path: Path, kind: str
@@ -251,6 +252,7 @@ def test_garbage_is_remembered_over_a_restart(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.long
 def test_the_store_asks_for_a_compaction_when_it_is_worth_it(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     fill(store, ROWS)
@@ -298,6 +300,7 @@ def test_a_compaction_that_meets_a_damaged_block_fails_each_time_and_names_the_r
     store.close()
 
 
+@pytest.mark.long
 def test_rows_stay_readable_and_writable_while_a_store_compacts(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     fill(store, ROWS)
@@ -312,6 +315,7 @@ def test_rows_stay_readable_and_writable_while_a_store_compacts(tmp_path: Path) 
     store.close()
 
 
+@pytest.mark.long
 def test_a_store_can_be_closed_in_the_middle_of_a_compaction(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SEED)
     fill(store, ROWS)

@@ -22,6 +22,7 @@ def test_a_last_record_of_zeros_is_told_as_a_loss(logged: tuple[Path, list[int]]
     check_loss_is_answered_for(damaged(image, zero), 4)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("length", [1, 7, 200])
 def test_zeros_in_the_middle_of_the_log_are_told_as_a_loss(
     logged: tuple[Path, list[int]], length: int

@@ -30,6 +30,7 @@ def check_silent(image: Path, batch_count: int) -> None:
     store.close()
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("knows", [True, False], ids=["with the note", "without it"])
 @pytest.mark.parametrize("length", [1, 6, 7, 8, 100, 307, 308, 4_096, BLOCK_BYTES, 100_000])
 def test_zeros_behind_the_last_synced_record_are_no_loss(logged: Ends, length: int, knows: bool) -> None:
@@ -62,6 +63,7 @@ def leave_garbage(record: bytearray) -> None:
 TEARS = [zero_all, zero_behind_its_head, zero_its_end, zero_its_begin, leave_garbage]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tear", TEARS)
 def test_a_torn_record_is_no_loss_unless_it_was_synced(
     logged: Ends, tmp_path: Path, tear: Callable[[bytearray], None]
@@ -81,6 +83,7 @@ def test_a_torn_record_is_no_loss_unless_it_was_synced(
     check_loss_is_answered_for(image, 4)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("tear", TEARS)
 def test_a_torn_record_with_another_one_behind_it_had_been_synced(
     logged: Ends, tear: Callable[[bytearray], None]
@@ -104,6 +107,7 @@ def test_a_log_that_lacks_what_was_synced_is_told_as_a_loss(logged: Ends) -> Non
     check_loss_is_answered_for(image, 3)
 
 
+@pytest.mark.long
 def test_a_record_of_many_blocks_may_lack_any_of_its_pages(tmp_path: Path) -> None:
     """They reach the disk in any order."""
     store = RocksStore(tmp_path / "live", SEED)
@@ -124,6 +128,7 @@ def test_a_record_of_many_blocks_may_lack_any_of_its_pages(tmp_path: Path) -> No
         again.close()
 
 
+@pytest.mark.long
 def test_the_note_follows_the_log_that_is_in_use(tmp_path: Path) -> None:
     """RocksDB begins a new one from time to time. A damaged last record is told in each."""
     store = RocksStore(tmp_path / "live", SEED)
