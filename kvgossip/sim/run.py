@@ -32,6 +32,7 @@ from kvgossip.sim.checkers.clusters_stay_apart import ClustersStayApart
 from kvgossip.sim.checkers.convergence import Convergence
 from kvgossip.sim.checkers.copies_are_real import CopiesAreReal
 from kvgossip.sim.checkers.durable_before_seen import DurableBeforeSeen
+from kvgossip.sim.checkers.hub_connects_branches import HubConnectsBranches
 from kvgossip.sim.checkers.leaving_hands_over import LeavingHandsOver
 from kvgossip.sim.checkers.live_values_stay import LiveValuesStay
 from kvgossip.sim.checkers.monotonic_reads import MonotonicReads
@@ -57,6 +58,7 @@ from kvgossip.sim.faults.plan import (
     FaultPlan,
     Window,
     draw_cluster_fault,
+    draw_hub_window,
     draw_kinds,
     draw_memory_fault,
     draw_windows,
@@ -75,7 +77,7 @@ from kvgossip.sim.world.reads import do_reads_agree
 from kvgossip.sim.world.register import Register
 from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
-from kvgossip.sim.world.zones import draw_layout
+from kvgossip.sim.world.zones import draw_hub_layout, draw_layout
 
 CHECKERS: tuple[type[Checker], ...] = (
     Convergence,
@@ -222,6 +224,10 @@ class Simulation:
             self._tuning = replace(self._tuning, history_walk_interval_ms=WALK_INTERVAL_MS)
         self._wall_tick_ms = rng.choice((1, 16, 1_000))
         self._layout = draw_layout(self._rng("regions"), case.nodes or count, case.zones)
+        hub = draw_hub_layout(self._rng("spokes")) if case.nodes is None and case.zones is None else None
+        self._has_hub = hub is not None
+        if hub is not None:
+            self._layout, count = hub, len(hub.zones)
         self.cluster.network.line = None if self._layout is None else self._layout.line
         self.cluster.checkers += [checker(self.cluster.history, self.cluster.ledger) for checker in CHECKERS]
         for _ in range(case.nodes or count):
@@ -257,6 +263,8 @@ class Simulation:
         kinds = draw_kinds(self._rng("kinds")) + draw_memory_fault(self._rng("memory"))
         kinds += draw_cluster_fault(self._rng("clusters"))
         windows = draw_windows(self._rng("faults"), kinds, self._storms)
+        if self._has_hub:
+            windows += (draw_hub_window(self._rng("hub window"), len(windows), self._storms),)
         self._windows = tuple(w for w in windows if case.windows is None or w.number in case.windows)
         self.operator = Operator(self.cluster, self._make_node)
         self._faults = FaultPlan(self.cluster, self.operator, self._windows, self._rng)
@@ -330,6 +338,8 @@ class Simulation:
         self._trace.note(self._settled_us, "world", "settled")
         if self._layout is not None and self._has_converged(self.cluster.nodes):
             write_steadily(self.cluster, self._keys, self._rng("steady writes"))
+            if self._has_hub:
+                HubConnectsBranches(self.cluster).run(self._keys, self._rng("hub writes"))
         self._scheduler.run_until(max(self._settled_us + QUIET_US, RUN_US))
         self._wait_for(self.cluster.nodes)  # they may just be forgetting something, one after the other
         self._wait_for_cleanup()

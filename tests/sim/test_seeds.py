@@ -1,4 +1,4 @@
-"""Whole clusters with faults: 25 seeds, each a run of its own; ``kvgossip sim check`` runs more."""
+"""Whole clusters with faults: 28 seeds, each a run of its own; ``kvgossip sim check`` runs more."""
 
 import os
 import subprocess
@@ -12,9 +12,10 @@ from kvgossip.sim.faults.plan import draw_cluster_fault, draw_kinds, draw_memory
 from kvgossip.sim.run import Case, Report, run_case, run_seed
 from kvgossip.sim.shrink import command
 from kvgossip.sim.world.fault import Fault
+from kvgossip.sim.world.zones import draw_hub_layout
 from tests.suites import long
 
-SEEDS = range(25)
+SEEDS = range(28)
 QUICK = (11, 16)
 """Those that `make test` runs: they are short, and the second one has zones."""
 LONG = [[seed for seed in SEEDS if seed not in QUICK][first::6] for first in range(6)]
@@ -27,6 +28,7 @@ WITNESSES: dict[Fault, int] = {
     Fault.PARTITION: 8,
     Fault.ONE_WAY: 8,
     Fault.BRIDGE: 23,
+    Fault.HUB: 27,
     Fault.FLAP: 15,
     Fault.CRASH: 18,
     Fault.POWER_LOSS: 19,
@@ -88,6 +90,7 @@ def test_the_seeds_of_the_suite_draw_every_kind_of_fault() -> None:
     drawn = {kind for seed in SEEDS for kind in draw_kinds(Random(f"{seed} kinds"))}
     drawn |= {kind for seed in SEEDS for kind in draw_memory_fault(Random(f"{seed} memory"))}
     drawn |= {kind for seed in SEEDS for kind in draw_cluster_fault(Random(f"{seed} clusters"))}
+    drawn |= {Fault.HUB for seed in SEEDS if draw_hub_layout(Random(f"{seed} spokes"))}
     assert drawn | {Fault.SIEGE} == set(Fault) == set(WITNESSES)
     assert set(WITNESSES.values()) <= set(SEEDS)
 

@@ -10,6 +10,7 @@ from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.network import STRANGE_FRAMES, Link, links_between
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import MS, Action
+from kvgossip.sim.world.zones import links_between_branches
 from kvgossip.wire import messages as m
 from kvgossip.wire.codec import encode
 
@@ -37,6 +38,7 @@ class NetworkFaults:
             Fault.ONE_WAY: partial(self._partition, Fault.ONE_WAY),
             Fault.ISOLATE: self._isolate,
             Fault.BRIDGE: self._bridge,
+            Fault.HUB: self._cut_branches,
             Fault.FLAP: self._flap,
             Fault.STRANGE: self._speak_later_version,
             Fault.POISON: self._poison,
@@ -78,6 +80,10 @@ class NetworkFaults:
         return self._cluster.network.cut(
             links_between(nodes[1 : count + 1], nodes[count + 1 :]), Fault.BRIDGE
         )
+
+    def _cut_branches(self, rng: Random, duration_us: int) -> Action:
+        network = self._cluster.network
+        return network.cut(links_between_branches(network.zones), Fault.HUB)
 
     def _flap(self, rng: Random, duration_us: int) -> Action:
         """Cut and mend a node's links in turns of 0.2 to 1 s, sometimes up to 5 s."""

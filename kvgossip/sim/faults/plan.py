@@ -15,7 +15,7 @@ from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import NodeFaults
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.faults.operator_faults import OperatorFaults
-from kvgossip.sim.faults.storms import Storm
+from kvgossip.sim.faults.storms import WORK_US, Storm
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.scheduler import MS, SECOND, Action
@@ -110,6 +110,12 @@ def draw_windows(rng: Random, kinds: Sequence[Fault], storms: Sequence[Storm]) -
             duration_us = rng.randrange(*(FORGET_WINDOW_US if kind is Fault.FORGET else length_us))
             windows.append(Window(len(windows), kind, at_us, duration_us))
     return tuple(windows)
+
+
+def draw_hub_window(rng: Random, number: int, storms: Sequence[Storm]) -> Window:
+    """The links between branches either never existed, or are cut in the first storm."""
+    at_us = rng.choice((0, rng.randrange(storms[0].start_us, storms[0].end_us)))
+    return Window(number, Fault.HUB, at_us, WORK_US)
 
 
 class FaultPlan:

@@ -18,6 +18,8 @@ class Fault(Enum):
     PARTITION = "partition"
     ONE_WAY = "one-way"
     BRIDGE = "bridge"
+    HUB = "hub"
+    """Branch zones reach the hub, but not each other."""
     FLAP = "flap"
     CRASH = "crash"
     POWER_LOSS = "power-loss"

@@ -3,16 +3,24 @@
 About a third of the seeds have two or three zones. Every zone starts with at least one node, and many have
 only one. A node that is added later goes to any of three zones, so it may also be the first node of a new
 one. A node keeps its zone when it is restarted, wiped or restored.
+
+About a tenth of the seeds have a hub and two to six branches instead, which cannot reach each other for most
+of the run.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from random import Random
 
-from kvgossip.sim.world.network import Line
+from kvgossip.model.ids import Address
+from kvgossip.sim.world.network import Line, Link
 from kvgossip.sim.world.scheduler import MS
 
 ZONES = ("a", "b", "c")
 ZONED_SHARE = 1 / 3
+HUB = "hub"
+BRANCHES = (*ZONES, "d", "e", "f")
+HUB_SHARE = 0.1
 DELAYS_US = (1 * MS, 20 * MS, 75 * MS)
 BYTES_PER_S = (125_000, 1_250_000)
 """1 and 10 Mbit/s."""
@@ -41,3 +49,18 @@ def draw_layout(rng: Random, node_count: int, zone_count: int | None = None) -> 
     zones = [*names, *rng.choices(names, k=node_count - len(names))]
     rng.shuffle(zones)
     return Layout(tuple(zones), Line(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
+
+
+def draw_hub_layout(rng: Random) -> Layout | None:
+    """Draw a hub and its branches, or None. The hub has the first node, which is a seed of all others."""
+    if rng.random() >= HUB_SHARE:
+        return None
+    names = (HUB, *BRANCHES[: rng.choice((2, 2, 3, 3, len(BRANCHES)))])
+    zones = (*names, *rng.choices(names, k=rng.randrange(4)))
+    return Layout(zones, Line(rng.choice(DELAYS_US), rng.choice(BYTES_PER_S)))
+
+
+def links_between_branches(zones: Mapping[Address, str]) -> list[Link]:
+    """The links that a hub-and-spoke network lacks, given the zone of each node."""
+    nodes = [address for address, zone in zones.items() if zone != HUB]
+    return [(one, other) for one in nodes for other in nodes if zones[one] != zones[other]]

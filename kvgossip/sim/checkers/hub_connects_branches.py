@@ -1,0 +1,75 @@
+"""Branches that reach only the hub get each other's writes promptly and once, and suspect nobody.
+
+This holds only without other faults, so it is checked in a phase of its own at the end of a run with a hub.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from random import Random
+
+from kvgossip.model.ids import Key, Kind, kind_of
+from kvgossip.model.kv import KvEntry
+from kvgossip.model.value import Value
+from kvgossip.node.contract.effects import Event
+from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.cluster import Cluster
+from kvgossip.sim.world.fault import Fault
+from kvgossip.sim.world.frames import FrameContents
+from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.scheduler import MS, SECOND
+from kvgossip.sim.world.zones import HUB, links_between_branches
+from kvgossip.wire.messages import RumorPush
+
+WRITE_COUNT = 20
+PAUSE_US = 1 * SECOND
+ARRIVAL_US = 500 * MS
+CROSSINGS_MAX = 16
+"""A write may take ``ARRIVAL_US`` plus this many delays of the line: 6 to notice the silence, 4 to find the
+relay, and 3 per hop if the entry has to be fetched."""
+
+
+class HubConnectsBranches(Checker):
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster.history, cluster.ledger)
+        self._cluster = cluster
+        self._value: Value | None = None
+        self._pushes: Counter[str] = Counter()
+        """How often the current value was pushed into each zone over a working link."""
+
+    def run(self, keys: Sequence[Key], rng: Random) -> None:
+        """Cut the links between the branches of a calm cluster, make some writes, and restore the links."""
+        cluster, scheduler = self._cluster, self._cluster.scheduler
+        plain_keys = [key for key in keys if kind_of(key) is Kind.KV]
+        scheduler.run_until(scheduler.now_us + PAUSE_US)
+        mend = cluster.network.cut(links_between_branches(cluster.network.zones), Fault.HUB)
+        cluster.checkers.append(self)
+        for number in range(WRITE_COUNT):
+            self._check_write(rng.choice(cluster.nodes), rng.choice(plain_keys), Value(b"hub %d" % number))
+            scheduler.run_until(scheduler.now_us + PAUSE_US)
+        cluster.checkers.remove(self)
+        mend()
+
+    def on_event(self, node: str, event: Event) -> None:
+        if event.name == "member-suspect":
+            raise self.fail(f"{node} suspects {event.fields['member']}, although both reach the hub")
+
+    def on_sent(self, node: str, contents: FrameContents, to: str) -> None:
+        source, target = self._ledger.zones[node], self._ledger.zones[to]
+        if contents.name == RumorPush.__name__ and source != target and HUB in (source, target):
+            self._pushes[target] += sum(self._is_current(entry) for _, entry in contents.entries)
+            if self._pushes[target] > 1:
+                raise self.fail(f"{node} pushes a second copy of {self._value} into zone {target}")
+
+    def _check_write(self, writer: SimNode, key: Key, value: Value) -> None:
+        cluster, line = self._cluster, self._cluster.network.line
+        assert line is not None
+        limit_us = ARRIVAL_US + CROSSINGS_MAX * line.delay_us
+        self._value, self._pushes = value, Counter([writer.zone])
+        cluster.requests.write(writer, key, value, None, lambda _: None)
+        cluster.scheduler.run_until(cluster.scheduler.now_us + limit_us)
+        reached = {node.zone for node in cluster.nodes if self._is_current(node.running.get(key))}
+        if missed := sorted({node.zone for node in cluster.nodes} - reached):
+            raise self.fail(f"a write at {writer.name} has not reached zones {missed} in {limit_us // MS} ms")
+
+    def _is_current(self, entry: object) -> bool:
+        return isinstance(entry, KvEntry) and entry.value == self._value
