@@ -23,7 +23,7 @@ class NotReached(RequestError, ConnectionError):
 
 
 class NoNode(RequestError):
-    """The server at the URL is not a kvgossip node. ``status`` is the HTTP status that it returned."""
+    """A proxy or another server responded instead of a node. ``status`` is its HTTP status."""
 
     def __init__(self, message: str, *, status: int) -> None:
         super().__init__(message)

@@ -197,7 +197,8 @@ def test_many_tasks_share_some_connections(served):
     async def main():
         nonlocal most
         async with AsyncClient(f"http://127.0.0.1:{served.port}") as kv:
-            connect = asyncio.open_connection
+            loop = asyncio.get_running_loop()
+            connect = loop.create_connection
             monkey = pytest.MonkeyPatch()
 
             async def counted(*args, **named):
@@ -206,7 +207,7 @@ def test_many_tasks_share_some_connections(served):
                 return await connect(*args, **named)
 
             with monkey.context() as patched:
-                patched.setattr(asyncio, "open_connection", counted)
+                patched.setattr(loop, "create_connection", counted)
                 return await asyncio.gather(*[kv.get("none", number) for number in range(300)])
 
     assert asyncio.run(main()) == list(range(300))

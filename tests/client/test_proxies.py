@@ -1,16 +1,21 @@
 """A misbehaving proxy in front of one node costs no read, gives no wrong value, and ends no watch."""
 
+import gzip
 import json
 from threading import Event
 
 import pytest
 
 from kvgossip import Client, NotReached
+from kvgossip.cli.client.reply import exit_code_of
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client.asking import fail_over
+from kvgossip.client.asking.request import Request
 from kvgossip.client.errors import NoNode
 from kvgossip.client.following import reconnecting
 from tests.api.served import memory_node, serving
-from tests.cli.test_several_nodes import hang_up, problem, said, server, url_of
+from tests.cli.test_several_nodes import Handler, hang_up, problem, said, server, url_of
 from tests.faults.calls import until
 from tests.security.accounts import token, write_accounts
 
@@ -20,6 +25,7 @@ MISBEHAVIOURS = {
     "maintenance-page": said(200, b"<html>\n", Content_Type="text/html"),
     "other-service": said(200, b'{"status": "ok"}\n', Content_Type="application/json"),
     "problem-of-a-gateway": said(404, OTHER_PROBLEM, Content_Type="application/problem+json"),
+    "compressed": said(200, gzip.compress(b"a"), Content_Encoding="gzip", Kv_Dot="1"),
     "hang-up": hang_up,
 }
 REJECTIONS = {
@@ -145,3 +151,50 @@ def test_follow_outlasts_an_account_that_is_missing_for_a_while(tmp_path, caplog
             Client(url_of(node), token="other").set("flags/a", 1)
             write_accounts(accounts, ada=ada, bob=bob)
             until(lambda: flags.get("a") == 1, "it follows again", 60)
+
+
+LIMITS = {403: "denied access", 413: "body as too large", 414: "URL", 429: "rate limit", 431: "headers"}
+
+
+@pytest.mark.parametrize("status", LIMITS)
+def test_a_limit_of_a_proxy_is_not_reported_as_a_wrong_url(connect, status, capsys):
+    with server(said(status, gzip.compress(b"<html>"), Content_Encoding="gzip")) as proxy:
+        kv = connect(proxy.url)
+        for call in (lambda: kv.get("a"), lambda: kv.set("a", 1), lambda: next(kv.watch("a"))):
+            with pytest.raises(NoNode, match=f"a proxy.*{LIMITS[status]}.*{status}") as error:
+                call()
+            assert error.value.status == status
+        for command in ("get", "watch"):
+            assert main([command, "a", "--url", proxy.url]) == exit_code_of(status)
+            assert LIMITS[status] in capsys.readouterr().err
+
+
+def test_follow_waits_out_a_rate_limit_at_its_start(connect):
+    def answer(to):
+        present = {"event": "present", "token": "one"}
+        (said(429) if len(to.server.asked) == 1 else stream_of(put("one"), present))(to)
+
+    with server(answer) as proxy, connect(proxy.url).follow("k/", wait=None) as keys:
+        assert keys.get("a") == "one"
+
+
+def test_a_413_is_read_although_the_proxy_closed_the_connection_during_the_upload(monkeypatch):
+    monkeypatch.setattr(Handler, "do_PUT", lambda handler: handler.send_error(413))
+    with server(hang_up) as proxy, Client(proxy.url) as kv, pytest.raises(NoNode, match="too large"):
+        kv._asker.ask(Request("PUT", "/v1/kv/a", bytes(16 << 20)))
+
+
+@pytest.mark.parametrize("status", [200, 300, 404])
+def test_a_compressed_body_is_an_error_for_values_streams_and_commands(connect, status, capsys):
+    media_type = "application/problem+json" if status == 404 else "text/plain"
+    answer = said(status, gzip.compress(b"a"), Content_Encoding="gzip", Content_Type=media_type, Kv_Dot="1")
+    with server(answer) as proxy:
+        kv = connect(proxy.url)
+        for call in (lambda: kv.get("a"), lambda: kv.mv.get("a"), lambda: next(kv.watch("a"))):
+            with pytest.raises(NotReached, match="Content-Encoding 'gzip'"):
+                call()
+        for command in (["get", "a"], ["watch", "a"], ["export"]):
+            assert main([*command, "--url", proxy.url]) == ExitCode.UNREACHABLE
+            printed = capsys.readouterr()
+            assert not printed.out
+            assert "turn off compression" in printed.err

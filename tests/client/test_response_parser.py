@@ -12,6 +12,7 @@ from kvgossip.client.asking.response_parser import (
     INTERIM_RESPONSES_MAX,
     TRAILERS_MAX,
     BrokenResponse,
+    EncodedResponse,
     NotHttp,
     ResponseError,
     ResponseParser,
@@ -51,7 +52,8 @@ def single_bytes(data):
         (OK + b"Content-Length: 2\r\n\r\nabc", b"ab", False),
         (OK + b"Content-Length: 2\r\nConnection: te, Close\r\n\r\nab", b"ab", False),
         (OK + b"\r\nab", b"ab", False),
-        (OK + b"Transfer-Encoding: gzip\r\nContent-Length: 1\r\n\r\nab", b"ab", False),
+        (OK + b"Content-Encoding: Identity\r\nContent-Length: 2\r\n\r\nab", b"ab", True),
+        (OK + b"Content-Encoding: gzip\r\nContent-Length: 0\r\n\r\n", b"", True),
         (b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nab", b"ab", False),
         (b"HTTP/1.0 200 OK\r\nConnection: Keep-Alive\r\nContent-Length: 2\r\n\r\nab", b"ab", True),
         (b"HTTP/1.1 200\nContent-Length: 2\n\nab", b"ab", True),
@@ -103,6 +105,18 @@ REJECTED = {
     **{
         f"length-{text[:4]!r}": (OK + b"Content-Length: %b\r\n\r\n" % text, NotHttp)
         for text in (b"", b"-1", b"+1", b"1_0", b"0x1", b"\xb2", b"9" * 5_000)
+    },
+    **{
+        f"coding-{text!r}": (OK + text + b"\r\nContent-Length: 2\r\n\r\nab", EncodedResponse)
+        for text in (
+            b"Content-Encoding: gzip",
+            b"content-encoding: br\r\nContent-Encoding: identity",
+            b"Transfer-Encoding: gzip",
+            b"Transfer-Encoding: gzip, chunked",
+            b"Transfer-Encoding: gzip\r\nTransfer-Encoding: chunked",
+            b"Transfer-Encoding: chunked, chunked",
+            b"Transfer-Encoding: chunked,",
+        )
     },
     "endless-status": (OK[:-2].ljust(HEAD_BYTES_MAX), NotHttp),
     "endless-headers": (OK + b"a:\n" * (HEAD_BYTES_MAX // 3), NotHttp),

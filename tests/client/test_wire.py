@@ -1,11 +1,12 @@
 """The bytes that the clients send, and what they make of servers that break the rules of HTTP."""
 
+import asyncio
 from enum import Enum
 from threading import Event
 
 import pytest
 
-from kvgossip import Client, NotReached
+from kvgossip import AsyncClient, Client, NotReached
 from kvgossip.api.port.heads import Heads
 from kvgossip.api.port.reader import Reader
 from kvgossip.cli.main import main
@@ -136,6 +137,27 @@ def test_bytes_that_arrive_on_an_idle_connection_do_not_answer_the_next_request(
         ((connection,),) = kv._asker._idle.values()
         connection._transport._wait(is_send=False)
         assert kv.get("a") == "one"
+
+
+def test_bytes_that_the_event_loop_has_buffered_do_not_answer_the_next_request():
+    data, has_read = NODE + b"Content-Length: 3\r\n\r\n", Event()
+
+    def answer(to):
+        to.wfile.write(data + b"one")
+        if len(to.server.asked) == 1 and has_read.wait(TIMEOUT_S):
+            to.wfile.write(data + b"two")
+
+    async def read_twice(url):
+        async with asyncio.timeout(TIMEOUT_S), AsyncClient(url) as kv:
+            assert await kv.get("a") == "one"
+            ((connection,),) = kv._asker._pool().idle.values()
+            assert connection.is_open
+            has_read.set()
+            await connection._reader._wait_for_data("read")
+            assert await kv.get("a") == "one"
+
+    with server(answer) as other:
+        asyncio.run(read_twice(other.url))
 
 
 def test_a_stream_that_ends_between_two_chunks_is_not_complete(capfd):

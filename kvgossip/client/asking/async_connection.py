@@ -15,6 +15,21 @@ from kvgossip.client.nodes.node_url import NodeUrl
 READ_BYTES = 256 << 10
 
 
+class _Reader(asyncio.StreamReader):
+    """Counts the bytes that the event loop has taken from the socket, and ``read`` has not returned yet."""
+
+    unread_bytes = 0
+
+    def feed_data(self, data: bytes) -> None:  # type: ignore[override]  # transports pass only bytes
+        self.unread_bytes += len(data)
+        super().feed_data(data)
+
+    async def read(self, n: int = READ_BYTES) -> bytes:
+        data = await super().read(n)
+        self.unread_bytes -= len(data)
+        return data
+
+
 class AsyncConnection:
     """One connection, for one task at a time."""
 
@@ -24,7 +39,7 @@ class AsyncConnection:
         self.url = url
         self._timeout_s = timeout_s
         self._access = access
-        self._reader: asyncio.StreamReader | None = None
+        self._reader: _Reader | None = None
         self._writer: asyncio.StreamWriter | None = None
 
     async def ask(self, request: Request, *, connect_s: float) -> Reply:
@@ -49,13 +64,13 @@ class AsyncConnection:
 
     @property
     def is_open(self) -> bool:
-        """False also if the node has closed a kept connection."""
+        """False also if the server has closed a kept connection, or has sent unsolicited bytes."""
         if self._writer is None or self._reader is None:
             return False
-        if self._writer.is_closing() or self._reader.at_eof():
+        if self._writer.is_closing() or self._reader.at_eof() or self._reader.unread_bytes:
             return False
         descriptor = self._writer.get_extra_info("socket").fileno()
-        return not wait_for_socket(descriptor, 0)  # the loop may not have seen its end yet
+        return not wait_for_socket(descriptor, 0)  # the loop may not have noticed either yet
 
     def close(self) -> None:
         if self._writer is not None:
@@ -68,17 +83,19 @@ class AsyncConnection:
         context = self._access.context if self.url.is_encrypted else None
         try:
             self._encoder = RequestEncoder(self.url, self._access)
+            loop, reader = asyncio.get_running_loop(), _Reader(READ_BYTES)
             async with asyncio.timeout(limit_s):
-                self._reader, self._writer = await asyncio.open_connection(
-                    self.url.host, self.url.port, ssl=context, limit=READ_BYTES
+                transport, protocol = await loop.create_connection(
+                    lambda: asyncio.StreamReaderProtocol(reader), self.url.host, self.url.port, ssl=context
                 )
+            self._reader, self._writer = reader, asyncio.StreamWriter(transport, protocol, reader, loop)
         except (OSError, UnicodeError) as error:
             raise not_reached(self.url, self._access, error, may_be_done=may_be_done) from None
 
     async def _exchange(self, request: Request, connect_s: float) -> Reply:
         """After an error, or if the task is cancelled, the connection is closed."""
         assert self._writer is not None
-        is_done = False
+        transport, is_done = self._writer.transport, False
         try:
             limit_s = self._timeout_s + request.wait_s
             silent_s = connect_s if request.is_answered_at_once else limit_s
@@ -86,10 +103,11 @@ class AsyncConnection:
             deadline_s = now() + limit_s
             async with asyncio.timeout(silent_s) as limit:
                 body = request.body if request.parts is None else b"".join(request.parts)
-                self._writer.write(self._encoder.encode(request, body))
-                if request.parts is None:
-                    await self._writer.drain()  # a node reads a batch no further while its answers wait
+                # No drain: the results of a batch, and a proxy's 413, arrive before the body is sent.
+                transport.write(self._encoder.encode(request, body))
                 reply = await self._read(request, lambda: limit.reschedule(min(now() + silent_s, deadline_s)))
+            if reply.stream is None and not transport.is_closing() and transport.get_write_buffer_size():
+                transport.abort()  # the next request would queue behind the rest of this one
             is_done = True
             return reply
         finally:

@@ -4,7 +4,7 @@ import json
 import ssl
 
 from kvgossip.client.asking.request import Reply, Request
-from kvgossip.client.asking.response_parser import BrokenResponse, NotHttp
+from kvgossip.client.asking.response_parser import BrokenResponse, EncodedResponse, NotHttp
 from kvgossip.client.errors import NoNode, NotReached, RequestError, SettingError, refused
 from kvgossip.client.nodes.access import Access
 from kvgossip.client.nodes.node_url import NodeUrl, without_secrets
@@ -12,6 +12,17 @@ from kvgossip.errors import ONLY_NODES, why_not_reached
 
 _REDIRECTS = (301, 302, 303, 307, 308)
 _GATEWAY_ERRORS = (502, 503, 504)
+_PROXY_REJECTIONS = {
+    403: ("denied access", "allow this client and this endpoint in its access rules"),
+    413: (
+        "rejected the request body as too large",
+        "send less at once, or raise its limit (nginx: client_max_body_size)",
+    ),
+    414: ("rejected the URL as too long", "raise its limit (nginx: large_client_header_buffers)"),
+    429: ("applied its rate limit", "retry later, or raise the limit"),
+    431: ("rejected the headers as too large", "raise its limit on the size of headers"),
+}
+"""Cause and remedy, by HTTP status."""
 _THIS_MACHINE = ("localhost", "::1")
 
 
@@ -72,6 +83,9 @@ def check_is_node(url: NodeUrl, access: Access, request: Request, reply: Reply) 
     is_peer_port = reply.body.startswith(ONLY_NODES.encode())
     if is_peer_port:
         reason = "this is the peer port; use the client port, which --listen sets (7700 by default)"
+    elif status in _PROXY_REJECTIONS:
+        cause, remedy = _PROXY_REJECTIONS[status]
+        reason = f"a proxy {cause} (HTTP status {status}); {remedy}"
     else:
         reason = f"the server is not a kvgossip node (HTTP status {status}); correct {access.names.url}"
     raise ForeignResponse(f"{url.shown}: {reason}", may_be_done=not is_peer_port, status=status)
@@ -123,6 +137,8 @@ def _why(url: NodeUrl, access: Access, error: Exception) -> str:
         return access.why_no_tls(error)
     if isinstance(error, BrokenResponse):
         return "the connection broke"
+    if isinstance(error, EncodedResponse):
+        return f"the response has the unsupported {error}; turn off compression in the proxy"
     if isinstance(error, NotHttp):
         return f"the server does not speak HTTP; correct {access.names.url}"
     is_here = url.host in _THIS_MACHINE or url.host.startswith("127.")

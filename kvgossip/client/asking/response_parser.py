@@ -5,6 +5,7 @@ holds at most ``HEAD_BYTES_MAX`` between two calls. Something that is not HTTP i
 so a client does not wait for a server that will never finish a response.
 
 A response whose end is ambiguous is an error, because the next response on the connection would be misread.
+So is a compressed body, which the client never requests and would mistake for the value.
 Bare line feeds and folded header lines are accepted, since old proxies send them.
 
 Most responses are small and arrive in one piece. ``parse_whole`` reads those with a single pattern, and
@@ -18,7 +19,7 @@ import re
 from collections.abc import Callable
 
 from kvgossip.client.asking.headers import Headers
-from kvgossip.client.asking.request import Reply
+from kvgossip.client.asking.request import PROBLEM_TYPE, Reply
 
 HEAD_BYTES_MAX = 256 << 10
 """The limit on the status line and the headers. A session token can take 65 KiB of it."""
@@ -35,7 +36,7 @@ _HEAD = re.compile(_STATUS_LINE + rb"(?:[!-9;-~]++:%b\r?\n)*\r?\n" % _TEXT)
 _HEAD_START = re.compile(_STATUS_LINE)
 _HEAD_END = re.compile(rb"\n\r?\n")
 _FOLD = re.compile(rb"\r?\n[ \t]+")
-_FRAMING = re.compile(r"\n(content-length|transfer-encoding|connection):(.*)")
+_FRAMING = re.compile(r"\n(content-length|content-encoding|transfer-encoding|connection):(.*)")
 _CHUNK_SIZE = re.compile(rb"([0-9A-Fa-f]{1,16})[ \t]*(?:;.*|\r?)")
 _LENGTH_DIGITS_MAX = 19
 _VERSION_START = b"HTTP/1."
@@ -44,7 +45,7 @@ _USUAL_FIELDS = (
     rb"(?:[ABD-SU-Zabd-su-z][!-9;-~]*+:[ -~]*+\r\n"
     rb"|Content-(?:Security-Policy|Type):[ -~]*+\r\n|Cache-Control:[ -~]*+\r\n|Connection: keep-alive\r\n)*"
 )
-"""Headers that neither frame the body nor close the connection. Those that do all begin with C or T."""
+"""Headers that do not frame or encode the body, or close the connection. Those that do begin with C or T."""
 _USUAL_HEAD = re.compile(
     rb"HTTP/1\.1 ([2-5][0-9][0-9]) [ -~]*+\r\n%b(?:Content-Length: ([0-9]{1,9})\r\n%b)?\r\n"
     % (_USUAL_FIELDS, _USUAL_FIELDS)
@@ -61,6 +62,13 @@ class NotHttp(ResponseError):
 
 class BrokenResponse(ResponseError):
     """The response ended too early, or its chunks are malformed."""
+
+
+class EncodedResponse(ResponseError):
+    """The body has a content coding, or a transfer coding other than ``chunked``."""
+
+    def __init__(self, header: str, codings: list[str]) -> None:
+        super().__init__(f"{header} {', '.join(codings)[:80]!r}")
 
 
 def parse_whole(method: str, data: bytes) -> Reply | None:
@@ -169,29 +177,41 @@ class ResponseParser:
         return head, at + size - known
 
     def _begin_body(self, *, is_http_1_0: bool) -> None:
-        length = coding = None
+        length = None
+        transfer_codings: list[str] = []
+        content_codings: list[str] = []
         options = ""
         for name, value in _FRAMING.findall(self.headers.text.lower()):
             if name == "connection":
                 options += value
             elif name == "transfer-encoding":
-                coding = value.rpartition(",")[2].strip()
+                transfer_codings += _codings_of(value)
+            elif name == "content-encoding":
+                content_codings += _codings_of(value)
             elif length is None:
                 length = value.strip()
             elif length != value.strip():
                 raise NotHttp
         self.is_reusable = "close" not in options and (not is_http_1_0 or "keep-alive" in options)
-        if self._is_head or self.status in (204, 304):
+        if self._is_head or self.status in (204, 304) or (length == "0" and not transfer_codings):
             self.is_complete = True
-        elif coding == "chunked":
+        elif transfer_codings not in ([], ["chunked"]):
+            raise EncodedResponse("Transfer-Encoding", transfer_codings)
+        elif any(content_codings) and not self._is_error_page():
+            raise EncodedResponse("Content-Encoding", content_codings)
+        elif transfer_codings:
             self._step = ResponseParser._read_chunk_size
-        elif length is None or coding not in (None, "identity"):
+        elif length is None:
             self._step = ResponseParser._read_until_closed
         elif length.isdecimal() and len(length) <= _LENGTH_DIGITS_MAX:
             self._left, self._step = int(length), ResponseParser._read_counted
             self.is_complete = not self._left
         else:
             raise NotHttp
+
+    def _is_error_page(self) -> bool:
+        """Whether this is a proxy's own error or redirect, of which callers use only status and headers."""
+        return self.status > 300 and self.headers.media_type != PROBLEM_TYPE
 
     def _read_counted(self, data: bytes, at: int, parts: list[bytes]) -> int:
         part = data[at : at + self._left]
@@ -253,6 +273,10 @@ class ResponseParser:
         line = bytes(pending) + data[at:end]
         pending.clear()
         return line, end + 1
+
+
+def _codings_of(value: str) -> list[str]:
+    return [coding for coding in map(str.strip, value.split(",")) if coding != "identity"]
 
 
 _Step = Callable[[ResponseParser, bytes, int, list[bytes]], int]

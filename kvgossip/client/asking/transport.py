@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from ssl import SSLContext, SSLWantReadError, SSLWantWriteError
+from ssl import SSLContext, SSLEOFError, SSLWantReadError, SSLWantWriteError
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
@@ -93,7 +93,8 @@ class Transport:
         except _WOULD_BLOCK:
             sent = 0
         if sent < len(request):
-            self.send(request[sent:])
+            with suppress(BrokenPipeError, ConnectionResetError, SSLEOFError):
+                self.send(request[sent:])  # a proxy may respond with 413 and close before it has read all
         if readable is None or getattr(select, "poll", None) is not self._poll:
             self._wait(is_send=False)
         elif not readable.poll((self.timeout_s if self.deadline_s == inf else self._wait_s()) * 1_000):

@@ -99,8 +99,9 @@ class LiveCopy(Mapping[str, Any]):
     def _is_misconfigured(self) -> bool:
         """Whether the last request failed for a reason that waiting seldom removes, such as a wrong token."""
         problem = self._problem
-        is_outage = isinstance(problem, NotReached | Unavailable) and not isinstance(problem, NoNode)
-        return problem is not None and not is_outage
+        if isinstance(problem, NoNode):
+            return problem.status != 429  # the rate limit of a proxy
+        return problem is not None and not isinstance(problem, NotReached | Unavailable)
 
     def _why_empty(self, turn: Turn) -> RequestError:
         return self._problem or NotReached(f"{turn.first.shown}: timed out waiting for the initial keys")
