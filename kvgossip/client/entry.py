@@ -75,6 +75,15 @@ class Written:
     """True if the key has a history, but the node could not record this write, as on a full disk."""
 
 
+def _unpickle_written(written: Written, values: list[Any]) -> None:
+    """Apply the default of ``is_unrecorded``, which a pickle of 0.3.0 lacks."""
+    Written.__init__(written, *values)
+
+
+# Before Python 3.11.4, the dataclass decorator would replace a method of this name.
+Written.__setstate__ = _unpickle_written  # type: ignore[attr-defined]
+
+
 class Change(NamedTuple):
     """An event from ``watch``: a key and its new entry."""
 

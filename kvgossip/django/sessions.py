@@ -34,14 +34,12 @@ class SessionStore(SessionBase):
     """
 
     _session_key: str | None
-
-    def __init__(self, session_key: str | None = None) -> None:
-        super().__init__(session_key)
-        self._opened: tuple[str, Visitor] | None = None
-        self._stored: bytes | None = None
-        """The serialized data that this object last read or wrote."""
-        self._may_recreate = False
-        """True if the record may be missing without a logout: it is new, or was saved as expired."""
+    # These defaults belong to the class, because a session that 0.3.0 pickled lacks the attributes.
+    _opened: tuple[str, Visitor] | None = None
+    _stored: bytes | None = None
+    """The serialized data that this object last read or wrote."""
+    _may_recreate = False
+    """True if the record may be missing without a logout: it is new, or was saved as expired."""
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the connections, so that a session can be copied and pickled."""
