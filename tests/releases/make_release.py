@@ -1,6 +1,6 @@
 """Write the folder of a release: its source, and data directories with all that users may have in theirs.
 
-    python -m tests.releases.make_release 0.3.0
+    python -m tests.releases.make_release 0.4.0
 
 The processes that write the data run the code of the release. Two directories are kept: ``stopped`` is of a
 node that stopped in order, ``killed`` of one that did not, so its last writes are in its log alone. A third
@@ -24,7 +24,16 @@ from unittest.mock import patch
 
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, members, status
-from tests.releases.nodes import FRONTIER_INTERVAL, Code, MixedCluster, alive, wait_forgotten, wait_until
+from tests.releases.nodes import (
+    DEADLINE_S,
+    FRONTIER_INTERVAL,
+    Code,
+    MixedCluster,
+    alive,
+    wait_forgotten,
+    wait_until,
+)
+from tests.releases.redis_values import check_redis_values, redis_flags, write_redis_values
 from tests.releases.release import RELEASES, Release
 from tests.releases.seen import (
     KINDS,
@@ -53,7 +62,7 @@ class Writer:
     keys: dict[tuple[str, str], None] = field(default_factory=dict)
     handed: dict[str, Handed] = field(default_factory=dict)
     targets: list[str] = field(default_factory=list)
-    """What reads the counters, sets, maps and renewed values."""
+    """What reads the counters, sets, maps, renewed values and history."""
 
     def write(
         self,
@@ -256,6 +265,49 @@ def write_renewed(writer: Writer, cluster: MixedCluster) -> None:
     writer.targets += ttls
 
 
+def write_history(writer: Writer, cluster: MixedCluster, code: Code) -> None:
+    """Policies, and versions of every source: replaced, lost, deleted, reverted and purged ones."""
+    one, two, three = cluster.nodes
+    writer.write(one, "kv", "history/late", b"before the policy")
+    cluster.wait_converged()
+    for kind in KINDS:
+        send(one, "PUT", f"/v1/history/{kind}?prefix=history/&keep={TEN_YEARS_S}&versions=20")
+    send(one, "PUT", "/v1/history/kv?prefix=history/exempt&keep=off")
+    for node in cluster.nodes:
+        cluster.wait_converged()
+        writer.write(node, "kv", "history/replaced", node.name.encode())
+        writer.write(node, "mv", "history/siblings", node.name.encode())
+    for name in ("late", "exempt", "deleted", "reverted", "purged", "snapshot"):
+        writer.write(two, "kv", f"history/{name}", b"1")
+    writer.write(two, "kv", "history/large", repeated(5_000))  # a listing omits such a value
+    large, reverted = (
+        call(two, "GET", f"/v1/kv/history/{name}").headers["kv-dot"] for name in ("large", "reverted")
+    )
+    send(two, "POST", "/v1/kv/history/snapshot?add=5")
+    for name in ("large", "reverted", "purged", "snapshot"):
+        writer.write(two, "kv", f"history/{name}", b"2")
+    writer.write(two, "kv", "history/deleted", None)
+    send(two, "POST", f"/v1/revert/kv/history/reverted?to={reverted}")
+    send(two, "DELETE", "/v1/history/kv/history/purged")
+    cluster.wait_converged()
+
+    cluster.stop(three)  # it misses the first of two concurrent writes
+    writer.write(one, "kv", "history/conflict", b"lost")
+    for node in (one, two):
+        cluster.stop(node)
+    cluster.start(three, code)
+    three.wait_ready(DEADLINE_S)
+    writer.write(three, "kv", "history/conflict", b"won")
+    for node in (one, two):
+        cluster.start(node, code)
+    cluster.wait_converged()
+    writer.targets += [
+        *("/v1/history", "/v1/history/kv?prefix=history/&conflicts"),
+        f"/v1/history/kv/history/large?version={large}",
+        *(f"/v1/history/{kind}/{key}" for kind, key in writer.keys if key.startswith("history/")),
+    ]
+
+
 def write_last_types(writer: Writer, node: NodeProcess) -> None:
     """Counters, sets and maps that only the log of the killed node has."""
     send(node, "POST", "/v1/kv/counter/named?add=1")
@@ -295,10 +347,15 @@ def write_data(release: Release, directory: Path) -> Contents:
             restart(cluster, code)
             write_forgotten(writer, cluster.nodes)
         restart(cluster, code)  # what is deleted from now on must still be there at the end
+        if release.has_history:
+            write_history(writer, cluster, code)
         write_kv(writer, cluster.nodes)
         cluster.stop(killed)  # in order, so that it has files beside its log
-        cluster.start(killed, code)
+        cluster.start(killed, code, redis_flags() if release.has_redis_port else ())
         cluster.wait_converged()
+        if release.has_redis_port:
+            write_redis_values(killed)
+            check_redis_values(killed)
         write_mv(writer, cluster)
         if release.has_types:
             for write in (write_counters, write_sets_and_maps, write_renewed):
@@ -313,10 +370,23 @@ def write_data(release: Release, directory: Path) -> Contents:
         write_last(writer, killed)
         if release.has_types:
             write_last_types(writer, killed)
+        if release.has_history:
+            writer.write(killed, "kv", "history/late", b"in the log")
         directories["killed"] = writer.remember(killed)
         killed.kill()
         assert any(log.stat().st_size for log in killed.data_dir.glob("*.log"))
         return Contents(cluster.name, directories)
+
+
+def write_pickles(release: Release, directory: Path) -> None:
+    """Let the client of the release pickle its results. ``directory`` has the file ``secret``."""
+    code = release.build(directory)
+    script = Path(__file__).parent / "contract" / "make_pickles.py"
+    with MixedCluster("pickles", directory, directory / "secret") as cluster:
+        node = cluster.add("pickles", code)
+        cluster.wait_converged()
+        command = code.python(str(script), node.url, f"http://{node.peer}")
+        release.pickles.write_bytes(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
 
 def main(name: str) -> None:
@@ -328,6 +398,8 @@ def main(name: str) -> None:
     with TemporaryDirectory(prefix="kvgossip-") as temporary:
         directory = Path(temporary)
         contents = write_data(release, directory)
+        if release.has_client:
+            write_pickles(release, directory)
         with tarfile.open(release.data, "w:gz") as archive:
             for part in ("secret", *contents.directories):
                 archive.add(directory / part, part)

@@ -5,13 +5,16 @@ A folder beside this file is a release:
     source.tar.gz   its package, as ``git archive`` packs it: a clone may have no history to build it from
     data.tar.gz     data directories that its processes wrote, and the secret of their cluster
     data.json       what a reader of these directories must see
+    pickles.json    objects that its Python client pickled
 
 ``test_data_directory.py`` opens the directories of each release with the present code. The other tests run
 the releases in ``COMPATIBLE`` beside the present code. Older nodes are refused (``test_refused.py``).
 
-To add a release, say 0.4.0, add it to ``RELEASES`` with its commit and let its own code write its folder:
+To add a release, say 0.5.0, add it to ``RELEASES`` with its commit and let its own code write its folder:
 
-    python -m tests.releases.make_release 0.4.0
+    python -m tests.releases.make_release 0.5.0
+
+Then add the Python names that are new in it to ``contract/names.txt``.
 
 The present code is that of this checkout. With ``NEW_CODE=/another/checkout`` the tests run that one instead.
 """
@@ -39,6 +42,9 @@ class Release:
     """The version that its nodes report."""
     has_types: bool = True
     """Whether it has counters, sets and maps, and can renew a TTL."""
+    has_client: bool = True
+    has_history: bool = True
+    has_redis_port: bool = True
 
     @property
     def folder(self) -> Path:
@@ -56,6 +62,10 @@ class Release:
     def contents(self) -> Path:
         return self.folder / "data.json"
 
+    @property
+    def pickles(self) -> Path:
+        return self.folder / "pickles.json"
+
     def read_contents(self) -> Contents:
         return Contents.from_json(self.contents.read_text())
 
@@ -72,14 +82,36 @@ class Release:
 
 
 RELEASES = (
-    Release("0.1.0", commit="65ddb13bb12044029fb160fa1b6a62a85c7f68de", software="0.1.0", has_types=False),
     Release(
-        "0.2.0", commit="013f6bd57712e9da2bc27b6aed59876a42139aec", software="0.2.0.dev0", has_types=False
+        "0.1.0",
+        commit="65ddb13bb12044029fb160fa1b6a62a85c7f68de",
+        software="0.1.0",
+        has_types=False,
+        has_client=False,
+        has_history=False,
+        has_redis_port=False,
     ),
-    Release("0.3.0", commit="adaf0e9118c6f10d05fbb2614295ef0f6205371a", software="0.3.0.dev0"),
+    Release(
+        "0.2.0",
+        commit="013f6bd57712e9da2bc27b6aed59876a42139aec",
+        software="0.2.0.dev0",
+        has_types=False,
+        has_client=False,
+        has_history=False,
+        has_redis_port=False,
+    ),
+    Release(
+        "0.3.0",
+        commit="adaf0e9118c6f10d05fbb2614295ef0f6205371a",
+        software="0.3.0.dev0",
+        has_history=False,
+        has_redis_port=False,
+    ),
+    Release("0.4.0", commit="23792ce09d7e54133079211cd79a6052d595c0bf", software="0.4.0.dev0"),
 )
 
-FIRST, SECOND, LAST = RELEASES[0], RELEASES[1], RELEASES[-1]
+FIRST, SECOND, THIRD = RELEASES[:3]
+LAST = RELEASES[-1]
 COMPATIBLE = RELEASES[2:]
 """The releases whose nodes work in one cluster with the present code."""
 

@@ -65,7 +65,7 @@ class Handed:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """The response to a GET of a counter, a set, a map, one of their elements, or a renewed value."""
+    """The response to a GET of a counter, a set, a map, an element, a renewed value, or history."""
 
     target: str
     status: int

@@ -1,4 +1,4 @@
-"""The present commands ask a node of the last release for things that it does not know."""
+"""The present commands work at nodes of earlier releases, which do not know all of their requests."""
 
 from pathlib import Path
 
@@ -6,19 +6,18 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.releases.nodes import MixedCluster
-from tests.releases.release import LAST
+from tests.releases.nodes import Code, MixedCluster
 
 pytestmark = pytest.mark.long
 
 
 def test_allow_partial_and_a_rewind_work_without_complaint(
-    shared: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    released: Code, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
     file = str(tmp_path / "backup")
     with MixedCluster("backups", tmp_path, tmp_path / "secret") as cluster:
-        monkeypatch.setenv("KVGOSSIP_URL", cluster.add("old", LAST.build(shared)).url)
+        monkeypatch.setenv("KVGOSSIP_URL", cluster.add("old", released).url)
         cluster.wait_converged()
         assert main(["backup", "--allow-partial", file]) == ExitCode.OK
         assert main(["set", "later", "1"]) == ExitCode.OK

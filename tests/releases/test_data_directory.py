@@ -9,6 +9,7 @@ import pytest
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster
+from tests.releases.redis_values import check_redis_values, redis_flags
 from tests.releases.release import FIRST, PRESENT, SECOND, Release, unpack
 from tests.releases.seen import (
     KINDS,
@@ -33,11 +34,13 @@ def test_a_directory_of_a_release_opens_whole(release: Release, data: Path, name
     directory = contents.directories[name]
     assert PRESENT.imported() == PRESENT.folder
     with MixedCluster(contents.cluster, data, data / "secret") as cluster:
-        node = cluster.add(name, PRESENT)
+        node = cluster.add(name, PRESENT, flags=redis_flags())
         node.wait_ready(DEADLINE_S)
         check_rows(node, directory.rows)
         assert bool(directory.readings) == release.has_types
         check_readings(node, directory.readings)
+        if release.has_redis_port:
+            check_redis_values(node)
         assert (status(node)["root"], status(node)["entries"]) == (directory.root, directory.entries)
         known = call(node, "GET", "/gossip/init").json()["members"]
         assert sorted(member["name"] for member in known) == list(directory.members)
@@ -49,6 +52,8 @@ def test_a_directory_of_a_release_opens_whole(release: Release, data: Path, name
             rows["mv", handed.key] = write_with(node, handed, rows["mv", handed.key])
         for key in ("overwritten", "deleted", "expires soon"):
             rows["kv", key] = overwrite(node, key)
+        if release.has_history:
+            rows["kv", "history/conflict"] = restore_lost_write(node)
         readings = continue_types(node, directory.readings) if release.has_types else []
         for end in (cluster.stop, NodeProcess.kill):
             root = status(node)["root"]
@@ -93,7 +98,7 @@ def check_rows(node: NodeProcess, rows: Iterable[Row], *, may_forget: bool = Fal
 
 
 def check_readings(node: NodeProcess, readings: Iterable[Reading]) -> None:
-    """Assert that a node shows these counters, sets, maps and TTLs."""
+    """Assert that a node shows these counters, sets, maps, TTLs and versions."""
     client = Client(node)
     for reading in readings:
         assert take_reading(client, reading.target) == reading
@@ -118,6 +123,19 @@ def continue_types(node: NodeProcess, readings: Iterable[Reading]) -> list[Readi
     after = [take_reading(client, reading.target) for reading in readings]
     client.close()
     return after
+
+
+def restore_lost_write(node: NodeProcess) -> Row:
+    """Revert to a version that the release recorded. Its policy must record the revert, too."""
+    client = Client(node)
+    (lost,) = client.call("GET", "/v1/history/kv/history/conflict?conflicts").json()["versions"]
+    assert client.call("POST", f"/v1/revert/kv/history/conflict?to={lost['version']}").status == 200
+    versions = client.call("GET", "/v1/history/kv/history/conflict").json()["versions"]
+    assert [version["value"] for version in versions] == ["lost", "won", "lost"]
+    assert versions[0]["source"] == "write"
+    row = read_row(client, "kv", "history/conflict")
+    client.close()
+    return row
 
 
 def check_tokens(node: NodeProcess, directory: Directory) -> None:

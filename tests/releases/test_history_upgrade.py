@@ -4,13 +4,13 @@ import pytest
 
 from kvgossip import Client, Conflict
 from tests.releases.nodes import DEADLINE_S, MixedCluster
-from tests.releases.release import LAST, PRESENT
+from tests.releases.release import LAST, PRESENT, THIRD
 
 pytestmark = pytest.mark.long
 
 
 def test_history_is_refused_beside_an_old_node_and_keeps_that_release_out_once_it_is_on(shared, tmp_path):
-    released = LAST.build(shared)
+    released = THIRD.build(shared)
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("history", tmp_path, tmp_path / "secret") as cluster:
         old, new = cluster.add("laggard", released), cluster.add("new", PRESENT)
@@ -36,3 +36,23 @@ def test_history_is_refused_beside_an_old_node_and_keeps_that_release_out_once_i
         old.wait_ready(DEADLINE_S)
         with Client(old.url) as kv:
             assert [version.body for version in kv.history.versions("config/a")] == [b"2", b"1"]
+
+
+def test_history_works_across_versions_and_survives_a_downgrade_to_the_last_release(shared, tmp_path):
+    released = LAST.build(shared)
+    (tmp_path / "secret").write_text("a secret for this test")
+    with MixedCluster("history", tmp_path, tmp_path / "secret") as cluster:
+        old, new = cluster.add("old", released), cluster.add("new", PRESENT)
+        cluster.wait_converged()
+        with Client(new.url) as kv:
+            kv.history.enable("config/", keep="1d")
+        for node in (new, old, new):
+            with Client(node.url) as kv:
+                kv.set("config/a", node.name)
+            cluster.wait_converged()
+        cluster.stop(new)
+        cluster.start(new, released)
+        cluster.wait_converged()
+        for node in cluster.nodes:
+            with Client(node.url) as kv:
+                assert [version.node for version in kv.history.versions("config/a")] == ["new", "old", "new"]

@@ -8,7 +8,7 @@ from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.runtime.links.refusal import RELEASE_IS_OUTDATED
 from tests.faults.calls import call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, wait_until
-from tests.releases.release import FIRST, LAST, PRESENT, SECOND, Release
+from tests.releases.release import FIRST, PRESENT, SECOND, THIRD, Release
 from tests.releases.test_replaced_node import names
 
 pytestmark = pytest.mark.long
@@ -52,7 +52,7 @@ def test_a_member_of_0_2_0_beside_one_of_0_3_0_does_no_harm_to_a_present_one(
     (tmp_path / "secret").write_text("a secret for this test")
     with MixedCluster("early", tmp_path, tmp_path / "secret") as cluster:
         old = cluster.add("old", SECOND.build(shared))
-        between = cluster.add("between", LAST.build(shared))
+        between = cluster.add("between", THIRD.build(shared))
         cluster.wait_converged()
         assert call(old, "PUT", "/v1/kv/kept", b"1").status == 201
         assert call(old, "PUT", "/v1/kv/deleted", b"1").status == 201

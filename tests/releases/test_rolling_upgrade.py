@@ -8,6 +8,7 @@ from kvgossip.cli.demo.local_cluster import free_addresses
 from tests.faults.calls import status
 from tests.releases.load import Load
 from tests.releases.nodes import FRONTIER_INTERVAL, Code, MixedCluster, wait_forgotten
+from tests.releases.redis_values import check_redis_values, redis_flags
 from tests.releases.release import PRESENT, Release, unpack
 from tests.releases.test_data_directory import check_readings, check_rows
 
@@ -40,9 +41,9 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
             nodes = list(cluster.nodes)
             with load.running(nodes):
                 cluster.stop(node)
-                cluster.start(node, PRESENT)
+                cluster.start(node, PRESENT, redis_flags())
                 if node is old[0]:
-                    cluster.add("joined", PRESENT)
+                    cluster.add("joined", PRESENT, flags=redis_flags())
                 load.wait_served(nodes, SERVED)
             cluster.wait_converged()
             for one in cluster.nodes:
@@ -62,6 +63,8 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
             load.check_kept(node)
             check_rows(node, contents.directories["killed"].rows, may_forget=True)
             check_readings(node, readings)
+            if compatible.has_redis_port:
+                check_redis_values(node)
 
 
 def test_a_node_goes_back_to_a_release_and_comes_again(released: Code, tmp_path: Path) -> None:

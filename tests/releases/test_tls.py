@@ -8,7 +8,7 @@ from kvgossip.security.certificate import Certificate, CertificateFiles
 from tests.between import Decrypter, running
 from tests.faults.calls import put, status
 from tests.releases.nodes import DEADLINE_S, Code, MixedCluster, know_each_other, wait_until
-from tests.releases.release import LAST, PRESENT
+from tests.releases.release import PRESENT, THIRD, Release
 from tests.security.certificates import write_authority, write_certificate
 
 pytestmark = pytest.mark.long
@@ -43,11 +43,11 @@ def test_a_secret_alone_is_enough_beside_a_release_that_has_a_certificate(
 
 
 @pytest.mark.parametrize("is_old_first", [True, False])
-def test_a_secret_alone_encrypts_the_link_to_the_last_release(
-    shared: Path, tmp_path: Path, is_old_first: bool
+def test_a_secret_alone_encrypts_the_link_to_a_release(
+    released: Code, tmp_path: Path, is_old_first: bool
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
-    codes = (LAST.build(shared), PRESENT)
+    codes = (released, PRESENT)
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         for name, code in zip("ab", codes if is_old_first else reversed(codes), strict=True):
             cluster.add(name, code)
@@ -56,11 +56,12 @@ def test_a_secret_alone_encrypts_the_link_to_the_last_release(
 
 
 @pytest.mark.parametrize("is_old_first", [True, False])
-def test_a_link_with_the_last_release_is_never_compressed(
-    shared: Path, tmp_path: Path, is_old_first: bool
+def test_a_link_with_a_release_is_compressed_unless_that_is_0_3_0(
+    compatible: Release, released: Code, tmp_path: Path, is_old_first: bool
 ) -> None:
     (tmp_path / "secret").write_text("a secret for this test")
-    nodes = (("old", LAST.build(shared), ()), ("new", PRESENT, ("--peer-compression", "always")))
+    always = ("--peer-compression", "always")
+    nodes = (("old", released, () if compatible is THIRD else always), ("new", PRESENT, always))
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         added = {
             name: cluster.add(name, code, flags=flags)
@@ -70,18 +71,18 @@ def test_a_link_with_the_last_release_is_never_compressed(
         for name, node in added.items():
             assert put(node, name, "compressible " * 1_000).status < 300
         cluster.wait_converged()
-        assert status(added["new"])["counters"]["frame_bytes_saved"] == 0
+        assert (status(added["new"])["counters"]["frame_bytes_saved"] == 0) == (compatible is THIRD)
         assert status(added["old"])["counters"].get("frames_refused", 0) == 0
 
 
 @pytest.mark.parametrize("is_old_dialler", [True, False])
-def test_a_link_with_the_last_release_is_bound_to_the_certificate_alone(
+def test_a_link_with_0_3_0_is_bound_to_the_certificate_alone(
     shared: Path, tmp_path: Path, is_old_dialler: bool
 ) -> None:
     """So a proxy with that certificate keeps working during an upgrade, and can read: SECURITY.md says so."""
     (tmp_path / "secret").write_text("a secret for this test")
     cert = write_certificate(tmp_path / "node.pem")
-    codes = (LAST.build(shared), PRESENT)
+    codes = (THIRD.build(shared), PRESENT)
     dialler, acceptor = codes if is_old_dialler else reversed(codes)
     with MixedCluster("tls", tmp_path, tmp_path / "secret") as cluster:
         first = cluster.add("a", acceptor, flags=("--peer-tls-cert", str(cert)))

@@ -1,0 +1,83 @@
+"""Classes that may move or be renamed, but whose members are pinned. Keys: headings of ``names.txt``."""
+
+from kvgossip.api.batches.batch_line import _Named, _Single
+from kvgossip.api.batches.operation import Add, Delete, Get, Put, Touch
+from kvgossip.api.batches.results import KvAnswer, LineAnswer, MvAnswer, ProblemAnswer, WrittenAnswer
+from kvgossip.api.batches.returned_line import ReturnedLine, ReturnedValue
+from kvgossip.api.http.problem import Problem
+from kvgossip.client.async_client import AsyncMv
+from kvgossip.client.async_collections import AsyncNamed
+from kvgossip.client.client import Mv
+from kvgossip.client.collections import Named
+from kvgossip.client.views import MapItems, MapValues
+from kvgossip.model.aggregate import Estimate
+from kvgossip.model.history.record import Source
+from kvgossip.model.ids import Kind
+from kvgossip.model.member import Load, Member, MemberState, Standing
+from kvgossip.node.contract.effects import MemberEvent
+from kvgossip.runtime.links.adaptation import CongestionControl
+from kvgossip.runtime.links.compression import Compression
+from kvgossip.runtime.links.link import LinkCounters
+from kvgossip.runtime.measuring.log import Level, Log
+from kvgossip.runtime.memory_limit import MemorySizes
+from kvgossip.security.in_force import Changes
+from kvgossip.service.browsing import Page
+from kvgossip.service.errors import Reason
+from kvgossip.sim.experiments.result import Curve, Result, Row, Sample
+from kvgossip.sim.glomers import Score
+from kvgossip.sim.members.bounds import Series
+from kvgossip.sim.recording import Recording
+from kvgossip.sim.run import Report
+from kvgossip.store.backup_file import About
+
+INTERNAL_CLASSES = {
+    # Public objects return, hold or accept these.
+    "internal Mv": Mv,
+    "internal AsyncMv": AsyncMv,
+    "internal Named": Named,
+    "internal AsyncNamed": AsyncNamed,
+    "internal MapItems": MapItems,
+    "internal MapValues": MapValues,
+    "internal MemberEvent": MemberEvent,
+    "internal Member": Member,
+    "internal Standing": Standing,
+    "internal Load": Load,
+    "internal MemberState": MemberState,
+    "internal Log": Log,
+    "internal Level": Level,
+    "internal CongestionControl": CongestionControl,
+    "internal Compression": Compression,
+    # Their fields or members become JSON, URLs, log fields, metrics or the contents of files.
+    "internal About": About,
+    "internal _Single": _Single,
+    "internal _Named": _Named,
+    "internal Get": Get,
+    "internal Delete": Delete,
+    "internal Put": Put,
+    "internal Add": Add,
+    "internal Touch": Touch,
+    "internal LineAnswer": LineAnswer,
+    "internal WrittenAnswer": WrittenAnswer,
+    "internal KvAnswer": KvAnswer,
+    "internal MvAnswer": MvAnswer,
+    "internal ProblemAnswer": ProblemAnswer,
+    "internal ReturnedValue": ReturnedValue,
+    "internal ReturnedLine": ReturnedLine,
+    "internal Estimate": Estimate,
+    "internal Page": Page,
+    "internal LinkCounters": LinkCounters,
+    "internal Changes": Changes,
+    "internal MemorySizes": MemorySizes,
+    "internal Kind": Kind,
+    "internal Source": Source,
+    "internal Problem": Problem,
+    "internal Reason": Reason,
+    "internal Report": Report,
+    "internal Score": Score,
+    "internal Series": Series,
+    "internal Recording": Recording,
+    "internal Result": Result,
+    "internal Row": Row,
+    "internal Curve": Curve,
+    "internal Sample": Sample,
+}

@@ -1,0 +1,68 @@
+"""Reads ``names.txt``, whose header explains the format, and compares its lines with the code."""
+
+import dis
+import inspect
+from functools import cache
+from inspect import Parameter
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+
+
+def read_pinned() -> dict[str, list[str]]:
+    """Return the lines of each section, by its heading."""
+    _, *sections = Path(__file__).with_name("names.txt").read_text().split("\n\n")
+    return {heading.strip("[]"): lines for heading, *lines in map(str.splitlines, sections)}
+
+
+def is_offered(owner: Any, line: str) -> bool:
+    """Whether a module, a class or a set of names still offers what a line of ``names.txt`` states."""
+    if isinstance(owner, set):
+        return line in owner
+    if line.startswith("is "):
+        return line.removeprefix("is ") in (base.__name__ for base in owner.__mro__)
+    name, is_call, parameters = line.removeprefix("async ").removesuffix(")").partition("(")
+    if not hasattr(owner, name):
+        return not is_call and any(name in instance_attributes(one) for one in getattr(owner, "__mro__", ()))
+    if not is_call:
+        return True
+    function = getattr(owner, name)
+    if not callable(function) or inspect.iscoroutinefunction(function) != line.startswith("async "):
+        return False
+    return _accepts(inspect.signature(function), parameters.replace(",", " ").split())
+
+
+@cache
+def instance_attributes(cls: type) -> set[str]:
+    """Return the attributes that a class itself annotates, or that its methods assign to ``self``."""
+    names = set(inspect.get_annotations(cls))
+    for method in filter(inspect.isfunction, vars(cls).values()):
+        for load, store in pairwise(dis.get_instructions(method)):
+            if store.opname == "STORE_ATTR" and load.argrepr.endswith("self"):
+                names.add(store.argval)
+    return names
+
+
+def _accepts(signature: inspect.Signature, pinned: list[str]) -> bool:
+    """Whether every call that was valid for the pinned parameters still binds in the same way."""
+    current = signature.parameters
+    positional = [one for one in current.values() if one.kind in POSITIONAL]
+    kinds = {one.kind for one in current.values()}
+    required, is_keyword_only = set(), False
+    for index, text in enumerate(pinned):
+        name = text.removesuffix("=")
+        if text.startswith("*"):
+            is_keyword_only = True
+            kind = Parameter.VAR_KEYWORD if text.startswith("**") else Parameter.VAR_POSITIONAL
+            if text != "*" and kind not in kinds:
+                return False
+            continue
+        found = current.get(name) if is_keyword_only else next(iter(positional[index:]), None)
+        if found is None or (name != "_" and (found.name != name or found.kind is found.POSITIONAL_ONLY)):
+            return False
+        if name == text:
+            required.add(found.name)
+    named = (one for one in current.values() if one.kind in (*POSITIONAL, Parameter.KEYWORD_ONLY))
+    return all(one.default is not one.empty or one.name in required for one in named)

@@ -1,0 +1,61 @@
+"""Values that a release stores through its Redis port, and the replies that later versions must give."""
+
+from redis import Redis
+
+from kvgossip.cli.demo.local_cluster import NodeProcess, free_addresses
+from tests.releases.nodes import DEADLINE_S
+
+BINARY = bytes(range(256))
+NOT_UTF_8 = b"\xff\x00name"
+LOOKS_ESCAPED = "\ufffdname".encode()
+"""Starts with the character that marks the stored form of a name that is not UTF-8."""
+EXPIRES_MS = 4_102_444_800_000
+"""The start of 2100, which is beyond the longest TTL of the HTTP API."""
+FIELDS = {b"user": b"ada", NOT_UTF_8: BINARY, LOOKS_ESCAPED: b""}
+STRINGS = {"redis:text": b"hello", "redis:binary": BINARY, "redis:empty": b""}
+
+
+def redis_flags() -> tuple[str, str]:
+    return "--redis-listen", free_addresses(1)[0]
+
+
+def connect(node: NodeProcess) -> Redis:
+    """Connect to a node that was started with ``redis_flags``."""
+    address = node.command[node.command.index("--redis-listen") + 1]
+    return Redis.from_url(f"redis://{address}", socket_timeout=DEADLINE_S)
+
+
+def write_redis_values(node: NodeProcess) -> None:
+    with connect(node) as redis:
+        redis.mset({**STRINGS, "redis:old name": b"moved", "redis:deleted": b"gone"})
+        redis.set("redis:expires", b"in 2100", pxat=EXPIRES_MS)
+        redis.incrby("redis:counter", 41)
+        redis.incrbyfloat("redis:float", 1.5)
+        redis.hset("redis:hash", mapping=FIELDS)
+        redis.hincrby("redis:hash", "visits", 3)
+        redis.pexpireat("redis:hash", EXPIRES_MS)
+        redis.sadd("redis:set", *FIELDS, b"removed")
+        redis.srem("redis:set", b"removed")
+        redis.rename("redis:old name", "redis:renamed")
+        redis.delete("redis:deleted")
+        redis.hset("redis:retyped", "field", "replaced")
+        redis.set("redis:retyped", b"a string")
+        redis.pipeline(transaction=True).incr("redis:counter").set("redis:transaction", b"done").execute()
+
+
+def check_redis_values(node: NodeProcess) -> None:
+    strings = STRINGS | {
+        "redis:expires": b"in 2100",
+        "redis:counter": b"42",
+        "redis:float": b"1.5",
+        "redis:renamed": b"moved",
+        "redis:retyped": b"a string",
+        "redis:transaction": b"done",
+    }
+    types = dict.fromkeys(strings, b"string") | {"redis:hash": b"hash", "redis:set": b"set"}
+    with connect(node) as redis:
+        assert {key.decode(): redis.type(key) for key in redis.scan_iter("redis:*")} == types
+        assert {key: redis.get(key) for key in strings} == strings
+        assert redis.hgetall("redis:hash") == FIELDS | {b"visits": b"3"}
+        assert set(redis.smembers("redis:set")) == set(FIELDS)
+        assert redis.pexpiretime("redis:expires") == redis.pexpiretime("redis:hash") == EXPIRES_MS
