@@ -11,8 +11,9 @@ import json
 import random
 import time
 
-from bench.environment import Figures, percentile, write_result
+from bench.environment import Figures, write_result
 from bench.http_load import Connection, connections
+from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
 NODES = 3

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
+from kvgossip.cli.client.concurrency import for_all
+
 REQUEST_TIMEOUT_S = 20.0
 
 
@@ -85,16 +87,17 @@ async def load_keys(
     address: str, names: list[str], body_of: Callable[[str], bytes], *, width: int = 64
 ) -> None:
     """PUT every key, ``width`` at a time. Raises ``RuntimeError`` for an answer that is no 2xx."""
-    todo = iter(names)
+    async with connections([address] * width) as opened:
+        idle = list(opened)
 
-    async def work(connection: Connection) -> None:
-        for name in todo:
+        async def put(name: str) -> None:
+            connection = idle.pop()
             answer = await connection.put(name, body_of(name))
+            idle.append(connection)
             if answer.status not in (201, 204):
                 raise RuntimeError(f"PUT {name} was answered {answer.status}: {answer.body[:200]!r}")
 
-    async with connections([address] * width) as opened:
-        await asyncio.gather(*[work(connection) for connection in opened])
+        await for_all(names, put, in_flight=width)
 
 
 async def at_rate(rate_hz: float, seconds: float, act: Callable[[int], Awaitable[None]]) -> None:

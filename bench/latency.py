@@ -20,11 +20,12 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from bench.environment import Figures, percentile, write_result
+from bench.environment import Figures, write_result
 from bench.filled import VALUE_BYTES, fill_directory, name_of
 from bench.open_loop import Flow, run_flows
 from bench.peer_servers import GENERATOR_CORE, SERVER_CORE
 from bench.wrk import CONNECTIONS, max_rate
+from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
 SLOW_SYNC_MS = 20

@@ -20,8 +20,9 @@ from typing import Any
 
 import msgpack
 
-from bench.environment import Figures, percentile, write_result
+from bench.environment import Figures, write_result
 from bench.http_load import at_rate
+from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.demo.local_cluster import free_addresses
 
 PAYLOAD_BYTES = 100

@@ -16,8 +16,9 @@ from dataclasses import asdict, dataclass, field, replace
 from http.client import HTTPConnection
 from pathlib import Path
 
-from bench.environment import Figures, percentile, write_points, write_result
+from bench.environment import Figures, write_points, write_result
 from bench.http_load import Connection, at_rate, connections
+from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 from kvgossip.config import RumorTargets, Tuning
 

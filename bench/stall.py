@@ -19,11 +19,12 @@ from random import Random
 from urllib.request import urlopen
 
 from bench.batch import draw, lines_per_s
-from bench.environment import Figures, percentile, write_result
+from bench.environment import Figures, write_result
 from bench.filled import VALUE_BYTES, fill_directory, name_of
 from bench.join import wait_equal
 from bench.open_loop import Flow, run_flows
 from bench.peer_servers import GENERATOR_CORE, SERVER_CORE
+from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
 HOLD_S_MAX = 0.02

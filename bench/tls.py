@@ -15,9 +15,10 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.environment import Figures, percentile, write_result
+from bench.environment import Figures, write_result
 from bench.http_load import Connection
 from bench.wrk import CONNECTIONS, max_rate
+from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.demo.local_cluster import LocalCluster
 from tests.security.certificates import write_certificate
 

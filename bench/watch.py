@@ -11,10 +11,11 @@ import asyncio
 import json
 import time
 
-from bench.environment import Figures, percentile, write_result
+from bench.environment import Figures, write_result
 from bench.etcd_watch import etcd_members
 from bench.etcd_watch import time_events as time_etcd_events
 from bench.http_load import REQUEST_TIMEOUT_S, Answer, Connection, at_rate, connections, load_keys
+from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
 
 TARGETS = {

@@ -12,8 +12,9 @@ from bench.comparison.etcd_client import count_successful_calls
 from bench.comparison.generator import Outcome, generate
 from bench.comparison.h2load import run_h2load
 from bench.comparison.workload import Get, Load, Put, initial_writes
-from bench.environment import Figures, percentile
+from bench.environment import Figures
 from bench.peer_servers import ETCD, H2LOAD, Deployment, is_installed
+from kvgossip.cli.bench.load import percentile
 
 FILL_S_MAX = 30.0
 FILL_TRIAL_S = 2.0

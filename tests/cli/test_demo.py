@@ -15,7 +15,7 @@ from urllib.request import urlopen
 import pytest
 from rich.console import Console
 
-from kvgossip.cli.demo.client import NodeClient
+from kvgossip.cli.demo.client import DemoClient
 from kvgossip.cli.demo.corpus import find_corpus
 from kvgossip.cli.demo.ledger import Ledger
 from kvgossip.cli.demo.proof import Proof, compare_all
@@ -159,7 +159,7 @@ def test_every_kind_of_difference_is_named(served: Served, tmp_path: Path) -> No
 
     async def compare() -> Proof:
         node = SimpleNamespace(name="n1", url=f"http://127.0.0.1:{served.port}")
-        with closing(NodeClient(node)) as client:  # type: ignore[arg-type]
+        with closing(DemoClient(node)) as client:  # type: ignore[arg-type]
             return await compare_all([client], ledger)
 
     proof = asyncio.run(asyncio.wait_for(compare(), TIMEOUT_S))

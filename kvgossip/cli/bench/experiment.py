@@ -20,9 +20,10 @@ from kvgossip.cli.bench.link import EmulatedLink
 from kvgossip.cli.bench.load import Requests
 from kvgossip.cli.bench.node_client import NodeClient, Status
 from kvgossip.cli.bench.progress import Progress
-from kvgossip.cli.bench.tasks import finish, gather_all, task_group
+from kvgossip.cli.bench.tasks import finish, gather_all
 from kvgossip.cli.bench.verification import MissingSample, Verification, batches, verify
 from kvgossip.cli.bench.workload import Operation, Workload, json_record
+from kvgossip.cli.client.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.plural import counted
 

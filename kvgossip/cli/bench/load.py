@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from kvgossip.cli.bench.tasks import task_group
+from kvgossip.cli.client.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError
 
 IN_FLIGHT_MAX = 1_000

@@ -8,14 +8,11 @@ from typing import Any
 
 from kvgossip.cli.bench.workload import Digests, Name, Operation, digests_of
 from kvgossip.cli.client.operations import encode, refusal_in
-from kvgossip.cli.client.reply import Reply, command_error
+from kvgossip.cli.client.single_node import SingleNodeClient
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.asking.async_asker import AsyncAsker
 from kvgossip.client.asking.request import Request
 from kvgossip.client.asking.targets import FLAG, prefix_target, target_of
-from kvgossip.client.asking.turn import Turn
-from kvgossip.client.errors import RequestError
 from kvgossip.client.nodes.access import Access
 from kvgossip.client.nodes.node_url import NodeUrl
 from kvgossip.model.clock import NodeClock
@@ -40,13 +37,12 @@ class Status:
     counters: Mapping[str, int]
 
 
-class NodeClient:
+class NodeClient(SingleNodeClient):
     """One node. Every request raises ``CommandError`` if it fails."""
 
     def __init__(self, url: NodeUrl, access: Access, timeout_s: float) -> None:
-        self.url = url.shown
-        self._asker = AsyncAsker(Turn([url]), timeout_s=timeout_s, access=access)
-        self._patient_asker = AsyncAsker(Turn([url]), timeout_s=DELETE_TIMEOUT_S, access=access)
+        super().__init__(url, access, timeout_s)
+        self._delete_client = SingleNodeClient(url, access, DELETE_TIMEOUT_S)
 
     async def status(self) -> Status:
         status = await self.json("GET", "/v1/status")
@@ -62,11 +58,11 @@ class NodeClient:
         return [member for member in members if member["state"] != "left" and not member.get("replaced_by")]
 
     async def read(self, name: Name) -> None:
-        await self._expect(Request("GET", _target(name)), (200, 404))
+        await self.send(Request("GET", _target(name)), 200, 404)
 
     async def write(self, operation: Operation) -> tuple[Dot, Stamp]:
         method = "DELETE" if operation.body is None else "PUT"
-        reply = await self._expect(Request(method, _target(operation.name), operation.body), (201, 204))
+        reply = await self.send(Request(method, _target(operation.name), operation.body), 201, 204)
         if "Kv-Dot" not in reply.headers:
             raise CommandError(f"{self.url} did not report a dot for its write of {operation.name.key}")
         ms, _, logic = reply.headers["Kv-Stamp"].partition(".")
@@ -92,23 +88,13 @@ class NodeClient:
         for kind in ("kv", "mv"):
             count = (await self.json("GET", prefix_target(kind, prefix, {"count": FLAG})))["count"]
             if count:
-                await self._expect(
-                    Request("DELETE", prefix_target(kind, prefix)), (200,), self._patient_asker
-                )
+                await self._delete_client.send(Request("DELETE", prefix_target(kind, prefix)), 200)
             found += count
         return found
 
-    async def json(self, method: str, target: str, document: object = None) -> dict[str, Any]:
-        body = None if document is None else json.dumps(document).encode()
-        reply = await self._expect(Request(method, target, body), (200,))
-        try:
-            return reply.json()
-        except (ValueError, RequestError):
-            raise CommandError(f"{self.url} is not a kvgossip node: {target} is not JSON") from None
-
     def close(self) -> None:
-        self._asker.close()
-        self._patient_asker.close()
+        super().close()
+        self._delete_client.close()
 
     async def _batch(
         self, lines: Sequence[Mapping[str, object]], statuses: tuple[int, ...]
@@ -116,7 +102,7 @@ class NodeClient:
         if not lines:
             return []
         headers = {"Content-Type": "application/x-ndjson"}
-        reply = await self._expect(Request("POST", "/v1/batch", None, headers, map(encode, lines)), (200,))
+        reply = await self.send(Request("POST", "/v1/batch", None, headers, map(encode, lines)), 200)
         results = [json.loads(line) for line in reply.body.splitlines()]
         for result in results:
             if result["status"] not in statuses:
@@ -124,20 +110,6 @@ class NodeClient:
         if len(results) != len(lines):
             raise CommandError(f"{self.url} returned {len(results)} results for a batch of {len(lines)}")
         return results
-
-    async def _expect(
-        self, request: Request, statuses: tuple[int, ...], asker: AsyncAsker | None = None
-    ) -> Reply:
-        try:
-            reply = Reply(*await (asker or self._asker).ask(request))
-        except RequestError as error:
-            raise command_error(error) from None
-        if reply.status not in statuses:
-            raise self._named(reply.refusal())
-        return reply
-
-    def _named(self, error: CommandError) -> CommandError:
-        return CommandError(f"{self.url}: {error}", error.code, status=error.status)
 
 
 def clients_of(nodes: Nodes) -> list[NodeClient]:

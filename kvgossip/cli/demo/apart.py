@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
-from kvgossip.cli.demo.client import NodeClient
+from kvgossip.cli.demo.client import DemoClient
 from kvgossip.cli.demo.ledger import Ledger
 
 NEW_PER_SIDE = 40
@@ -21,7 +21,7 @@ OVERWRITTEN_HERE_DELETED_THERE = 10
 @dataclass(frozen=True, slots=True)
 class Side:
     name: str
-    clients: Sequence[NodeClient]
+    clients: Sequence[DemoClient]
 
     def __str__(self) -> str:
         return " ".join(client.name for client in self.clients)
@@ -31,7 +31,7 @@ class Side:
 class PlannedWrite:
     """A planned write; ``body`` is None for a delete."""
 
-    client: NodeClient
+    client: DemoClient
     key: str
     body: bytes | None
 

@@ -3,17 +3,16 @@
 The demo shows what each node holds by itself, and needs the timestamps in the responses to its writes.
 """
 
-import json
 from contextlib import suppress
 from subprocess import TimeoutExpired
-from typing import Any
 
+from kvgossip.cli.client.single_node import SingleNodeClient
 from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.cli.demo.view import Row
 from kvgossip.cli.files.content_type import type_of_file
 from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client import calls
-from kvgossip.client.asking.async_asker import AsyncAsker
 from kvgossip.client.asking.request import Reply, Request
 from kvgossip.client.entry import Siblings
 from kvgossip.client.errors import RequestError
@@ -25,38 +24,33 @@ EXIT_S = 1.0
 """The connections of a dying process close a moment before its exit code is known."""
 
 
-class DemoError(Exception):
+class DemoError(CommandError):
     """The demo cannot go on, or found a difference. The message is one line."""
 
 
-class NodeClient:
+class DemoClient(SingleNodeClient):
     """Requests to one node. Raises ``DemoError`` if no answer comes, ``ClusterError`` if it died."""
 
     def __init__(self, node: NodeProcess) -> None:
         nodes = Nodes(node.url)
-        self._asker = AsyncAsker(nodes.turn, timeout_s=TIMEOUT_S, access=nodes.access)
+        super().__init__(nodes.turn.order()[0], nodes.access, TIMEOUT_S)
         self._node = node
         self.name = node.name
 
     async def get(self, key: str) -> Reply:
-        return await self._send(calls.get(key, None).request)
+        return await self.send(calls.get(key, None).request)
 
     async def get_siblings(self, key: str) -> Siblings:
         call = calls.get_siblings(key)
-        return call.read(await self._send(call.request, 200, 300, 404))
+        return call.read(await self.send(call.request, 200, 300, 404))
 
     async def put(self, key: str, body: bytes, *, kind: str = "kv", context: str | None = None) -> Reply:
         content_type = type_of_file(key, body) or "text/plain"
         call = calls.put(key, body, kind=kind, content_type=content_type, context=context)
-        return await self._send(call.request, 201, 204)
+        return await self.send(call.request, 201, 204)
 
     async def delete(self, key: str) -> Reply:
-        return await self._send(calls.delete(key).request, 204)
-
-    async def json(self, method: str, path: str, document: object = None) -> dict[str, Any]:
-        """The JSON of a 200, from an endpoint for operators."""
-        body = None if document is None else json.dumps(document).encode()
-        return (await self._send(Request(method, path, body), 200)).json()
+        return await self.send(calls.delete(key).request, 204)
 
     async def is_ready(self) -> bool:
         return await self._poll("/readyz") is not None
@@ -75,9 +69,6 @@ class NodeClient:
             exchange_bytes=status["counters"]["exchange_bytes_sent"],
         )
 
-    def close(self) -> None:
-        self._asker.close()
-
     async def _poll(self, path: str) -> Reply | None:
         """The response if it is a 200. A node that is starting or busy may give none."""
         try:
@@ -87,16 +78,13 @@ class NodeClient:
             return None
         return reply if reply.status == 200 else None
 
-    async def _send(self, request: Request, *statuses: int) -> Reply:
-        """The response, which must have one of ``statuses`` if any are given."""
-        what = f"{request.method} {request.target}"
-        try:
-            reply = await self._asker.ask(request)
-        except RequestError as error:
-            with suppress(TimeoutExpired):
-                self._node.process.wait(EXIT_S)
-            self._node.check_alive()
-            raise DemoError(f"{self.name} did not respond to {what}: {error}") from None
-        if statuses and reply.status not in statuses:
-            raise DemoError(f"{self.name} returned {reply.status} for {what}: {reply.error()}")
-        return reply
+    def _request_error(self, request: Request, error: RequestError) -> DemoError:
+        with suppress(TimeoutExpired):
+            self._node.process.wait(EXIT_S)
+        self._node.check_alive()
+        return DemoError(f"{self.name} did not respond to {request.method} {request.target}: {error}")
+
+    def _status_error(self, request: Request, reply: Reply) -> DemoError:
+        return DemoError(
+            f"{self.name} returned {reply.status} for {request.method} {request.target}: {reply.error()}"
+        )

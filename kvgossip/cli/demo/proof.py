@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 
-from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, NodeClient
+from kvgossip.cli.client.concurrency import for_all
+from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, DemoClient
 from kvgossip.cli.demo.ledger import Expected, Ledger
-from kvgossip.cli.demo.work import for_all
 
 
 @dataclass(slots=True)
@@ -19,12 +19,12 @@ class Proof:
     differences: list[str] = field(default_factory=list)
 
 
-async def compare_all(clients: Sequence[NodeClient], ledger: Ledger) -> Proof:
+async def compare_all(clients: Sequence[DemoClient], ledger: Ledger) -> Proof:
     proof = Proof()
     expected = {key: ledger.expected(key) for key in ledger.all_keys()}
     for client in clients:
 
-        async def compare(key: str, client: NodeClient = client) -> None:
+        async def compare(key: str, client: DemoClient = client) -> None:
             await _compare(client, key, expected[key], proof)
 
         await for_all(sorted(expected), compare, in_flight=REQUESTS_IN_FLIGHT)
@@ -32,7 +32,7 @@ async def compare_all(clients: Sequence[NodeClient], ledger: Ledger) -> Proof:
     return proof
 
 
-async def _compare(client: NodeClient, key: str, expected: Expected, proof: Proof) -> None:
+async def _compare(client: DemoClient, key: str, expected: Expected, proof: Proof) -> None:
     answer = await client.get(key)
     proof.read_count += 1
     if answer.status == 404 and expected.digest is None:

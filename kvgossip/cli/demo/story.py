@@ -7,14 +7,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing
 from shlex import quote
 
+from kvgossip.cli.client.concurrency import for_all
 from kvgossip.cli.demo.apart import Side, new_key, plan_changes
-from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, DemoError, NodeClient
+from kvgossip.cli.demo.client import REQUESTS_IN_FLIGHT, DemoClient, DemoError
 from kvgossip.cli.demo.corpus import find_corpus
 from kvgossip.cli.demo.ledger import Ledger
 from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.demo.proof import compare_all
 from kvgossip.cli.demo.view import Row, View, open_view
-from kvgossip.cli.demo.work import for_all
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.runtime.loop import run
 
@@ -51,7 +51,7 @@ async def _run_demo(*, must_keep: bool) -> None:
             view.say(f"Starting {NODE_COUNT} nodes in {cluster.directory}")
             cluster.start()
             with ExitStack() as cleanup:
-                clients = [cleanup.enter_context(closing(NodeClient(node))) for node in cluster.nodes]
+                clients = [cleanup.enter_context(closing(DemoClient(node))) for node in cluster.nodes]
                 verdict = await _Story(view, clients).play()
         finally:
             view.close()
@@ -65,7 +65,7 @@ async def _run_demo(*, must_keep: bool) -> None:
 
 
 class _Story:
-    def __init__(self, view: View, clients: Sequence[NodeClient]) -> None:
+    def __init__(self, view: View, clients: Sequence[DemoClient]) -> None:
         self._view = view
         self._clients = clients
         self._left = Side("left", clients[:3])
@@ -219,7 +219,7 @@ class _Story:
     async def _looking(self) -> AsyncIterator[None]:
         """Keep the table up to date while something else goes on. A slow node delays only its own row."""
 
-        async def keep_looking(index: int, client: NodeClient) -> None:
+        async def keep_looking(index: int, client: DemoClient) -> None:
             while True:
                 self._rows[index] = await client.row()
                 self._view.show(self._rows, period_s=1.0)

@@ -1,7 +1,8 @@
-"""Many requests at once, up to a limit."""
+"""Runs requests concurrently, and stops at the first error."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
 from typing import TypeVar
 
 Item = TypeVar("Item")
@@ -15,9 +16,16 @@ async def for_all(items: Iterable[Item], do: Callable[[Item], Awaitable[None]], 
         for item in remaining:
             await do(item)
 
+    async with task_group() as group:
+        for _ in range(in_flight):
+            group.create_task(work())
+
+
+@asynccontextmanager
+async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
+    """A ``TaskGroup`` that raises its first error instead of an exception group."""
     try:
         async with asyncio.TaskGroup() as group:
-            for _ in range(in_flight):
-                group.create_task(work())
+            yield group
     except BaseExceptionGroup as errors:
         raise errors.exceptions[0] from None
