@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from functools import partialmethod
 
-from kvgossip.__main__ import run
+from kvgossip.cli.main import main
 
 
 def bound_command(command: Sequence[str], source_host: str) -> list[str]:
@@ -22,4 +22,4 @@ if __name__ == "__main__":
 
     bound_init = partialmethod(TCPConnector.__init__, local_addr=(sys.argv.pop(1), 0))
     TCPConnector.__init__ = bound_init  # type: ignore[method-assign, assignment]
-    sys.exit(run())
+    sys.exit(main())
