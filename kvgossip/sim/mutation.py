@@ -7,6 +7,7 @@ The name of the checker, the seed and the time go into ``docs/simulation/mutants
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvgossip.sim.history.mutants import EXPERIMENT as HISTORY
@@ -22,10 +23,17 @@ from kvgossip.sim.members.hunting import run as run_members
 from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.run import Case, run_case
 from kvgossip.sim.tallies import hunting as tallies
+from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
 SEEDS_MAX = 200
 MUTANT_S_MAX = 7_200
+_PROGRAMMING_ERROR = re.compile(
+    r"(Name|UnboundLocal|Attribute|Type|Import|ModuleNotFound|Syntax|Indentation)Error: "
+)
+_TABLE_ROW = re.compile(
+    r"^\| (?P<name>[\w-]+)[^|]*\|[^|]+\| (?P<checker>\w+) \| (?P<seed>\d+) \|", re.MULTILINE
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +59,32 @@ def mutants_of(names: Sequence[str]) -> list[Mutant]:
     return [one for one in MUTANTS if not paths or any(map((package / one.path).is_relative_to, paths))]
 
 
+def recorded_mutants(mutants: Sequence[Mutant], path: Path) -> list[Mutant]:
+    """Give each mutant the checker and seed that the table in ``path`` records. Raises ``MutantError``.
+
+    A mutant without a recorded catch keeps those of its definition.
+    """
+    try:
+        rows = {row["name"]: row for row in _TABLE_ROW.finditer(path.read_text())}
+    except OSError as error:
+        raise MutantError(f"{path}: {error.strerror}; run this in the root of a checkout") from None
+    return [
+        replace(mutant, promise=row["checker"], first_seed=int(row["seed"]))
+        if (row := rows.get(mutant.name))
+        else mutant
+        for mutant in mutants
+    ]
+
+
+def is_programming_error(violation: Violation) -> bool:
+    """Return True if a run ended with an exception that a stale name or signature causes.
+
+    Cluster runs report every exception as a violation, so that a sweep can shrink the seed and continue. For
+    a mutant, such an exception proves nothing about the checkers. The other runners let it propagate.
+    """
+    return violation.promise == "Invariants" and _PROGRAMMING_ERROR.match(violation.saw) is not None
+
+
 def hunt(experiment: str | None, seeds: int, first: int) -> None:
     """Run seeds up to the first broken promise, in the mutant's process; print a line of JSON."""
     for seed in range(first, first + seeds):
@@ -61,6 +95,8 @@ def hunt(experiment: str | None, seeds: int, first: int) -> None:
         else:
             violation = run_members(experiment, seed).violation
         if violation is not None:
+            if is_programming_error(violation):
+                sys.exit(violation.saw)
             print(json.dumps([seed, violation.promise]))
             return
     print(json.dumps([seeds, None]))

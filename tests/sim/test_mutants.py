@@ -1,5 +1,6 @@
 """The simulator finds faults: each mutant still fits the code, and one is run until it is caught."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -77,3 +78,61 @@ def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
     assert Path("some.md").read_text().count(".py` |") == count
     assert main(["sim", "mutants"]) == 0
     assert Path("docs/simulation/mutants.md").read_text().count(".py` |") == len(MUTANTS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "experiment", "statement", "error"),
+    [
+        ("acknowledged-before-commit", None, "stale_name()", "NameError"),
+        ("acknowledged-before-commit", None, "import stale_module", "ModuleNotFoundError"),
+        ("acknowledged-before-commit", None, "len(stale_keyword=1)", "TypeError"),
+        ("acknowledged-before-commit", None, "not valid Python", "SyntaxError"),
+        ("acknowledged-before-commit", "history", "self.stale_name()", "AttributeError"),
+        ("acknowledged-before-commit", "one_server", "self.stale_name()", "AttributeError"),
+        ("own-standing-taken-from-a-stranger", "loss", "stale_name()", "NameError"),
+    ],
+)
+def test_a_mutant_that_cannot_run_is_an_error(
+    name: str, experiment: str | None, statement: str, error: str
+) -> None:
+    mutant = find_mutant(name)
+    source = (PACKAGE / mutant.path).read_text()
+    rest = source[source.rindex("\n", 0, source.index(mutant.old)) + 1 :]
+    indent = rest.removesuffix(rest.lstrip())
+    with pytest.raises(MutantError, match=error):
+        try_mutant(replace(mutant, old=rest, new=f"{indent}{statement}\n{rest}", experiment=experiment), 1)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "message"),
+    [
+        ("Recorded", ""),
+        ("Another", "not caught as recorded"),
+        (None, "not caught as recorded"),
+        ("error", "did not run"),
+    ],
+)
+def test_a_replay_requires_the_recorded_checker_on_the_recorded_seed(
+    outcome: str | None,
+    message: str,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    tried = []
+
+    def fake_run(mutant: Mutant, seeds: int) -> Caught:
+        tried.append((mutant.first_seed, seeds))
+        if outcome == "error":
+            raise MutantError("NameError")
+        return Caught(mutant, outcome, mutant.first_seed, 0.0)
+
+    page, recorded = tmp_path / "mutants.md", table([Caught(one, "Recorded", 77, 1.0) for one in MUTANTS])
+    page.write_text(recorded)
+    monkeypatch.setattr("kvgossip.cli.simulator.sim.OUT", str(page))
+    monkeypatch.setattr("kvgossip.sim.mutation.try_mutant", fake_run)
+    assert main(["sim", "mutants", "--replay"]) == (1 if message else 0)
+    assert message in capsys.readouterr().err
+    assert tried == [(77, 1)] * len(MUTANTS)
+    assert page.read_text() == recorded

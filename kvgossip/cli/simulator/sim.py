@@ -84,7 +84,13 @@ def add_command(commands: Commands) -> None:
         "files", nargs="*", metavar="FILE", help="run only the mutants of these source files or directories"
     )
     sim_jobs.add_jobs(mutants)
-    mutants.add_argument(
+    table = mutants.add_mutually_exclusive_group()
+    table.add_argument(
+        "--replay",
+        action="store_true",
+        help=f"run only the seed that {OUT} records for each mutant, and require the same checker",
+    )
+    table.add_argument(
         "--out",
         type=Path,
         metavar="FILE",
@@ -117,19 +123,37 @@ def run_check(arguments: argparse.Namespace) -> ExitCode:
 def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     from concurrent.futures import ThreadPoolExecutor
 
-    from kvgossip.sim.mutation import mutants_of, table, try_mutant
-    from kvgossip.sim.world.mutant import MutantError
+    from kvgossip.sim.mutation import mutants_of, recorded_mutants, table, try_mutant
+    from kvgossip.sim.world.mutant import Mutant, MutantError
 
-    results: list[Caught] = []
-    with ThreadPoolExecutor(arguments.jobs) as pool:  # each runs in a process of its own
+    def attempt(mutant: Mutant) -> "Caught | MutantError":
         try:
-            for caught in pool.map(try_mutant, mutants_of(arguments.files)):
-                results.append(caught)
-                print(_mutant_line(caught), flush=True)
+            return try_mutant(mutant, 1) if arguments.replay else try_mutant(mutant)
         except MutantError as error:
-            pool.shutdown(cancel_futures=True)
-            raise CommandError(str(error)) from None
-    if arguments.out or not arguments.files:
+            return error
+
+    try:
+        mutants = mutants_of(arguments.files)
+        if arguments.replay:
+            mutants = recorded_mutants(mutants, Path(OUT))
+    except MutantError as error:
+        raise CommandError(str(error)) from None
+    results: list[Caught] = []
+    broken = []
+    with ThreadPoolExecutor(arguments.jobs) as pool:  # each runs in a process of its own
+        for mutant, result in zip(mutants, pool.map(attempt, mutants), strict=True):
+            if isinstance(result, MutantError):
+                broken.append(mutant.name)
+                print(f"{mutant.name}: ERROR: {result}", flush=True)
+            else:
+                results.append(result)
+                print(_mutant_line(result), flush=True)
+    if broken:
+        raise CommandError(f"these mutants did not run; update them to fit the code: {', '.join(broken)}")
+    if arguments.replay:
+        if changed := [one.mutant.name for one in results if one.promise != one.mutant.promise]:
+            raise CommandError(f"not caught as recorded: {', '.join(changed)}; omit --replay to search again")
+    elif arguments.out or not arguments.files:
         out = arguments.out or Path(OUT)
         out.parent.mkdir(parents=True, exist_ok=True)
         out.write_text(table(results))
@@ -236,10 +260,14 @@ def _with_progress(results: "Iterator[Kept]", count: int) -> "Iterator[Kept]":
 
 def _explain(report: "Report") -> None:
     """Print what broke, and a small part of the seed in which it still breaks."""
+    from kvgossip.sim.mutation import is_programming_error
     from kvgossip.sim.shrink import command, shrink
 
     assert report.violation is not None
-    print(f"  {report.violation.promise} is broken: {report.violation.saw}", flush=True)
+    if is_programming_error(report.violation):
+        print(f"  ERROR in the code, not a finding of a checker: {report.violation.saw}", flush=True)
+    else:
+        print(f"  {report.violation.promise} is broken: {report.violation.saw}", flush=True)
     small = shrink(report)
     assert small.violation is not None
     print(f"  again: {command(report.case)}")
