@@ -8,14 +8,10 @@
 # Optional profiles: scale (extra nodes: --profile scale up -d --scale node=4), observability and chaos.
 # docs/CONTAINERS.md shows how to connect with curl and redis-cli, and lists the variables that this file substitutes.
 # The nodes' own settings start with KVGOSSIP_. Add compose.open.yaml to run without a secret, TLS and accounts.
+# This file sets no `name`: that would detach existing clusters from their volumes, and Compose v1 rejects it.
 
 x-node: &node
   image: ${IMAGE:-kvgossip}
-  build: &build
-    context: ..
-    dockerfile: docker/Dockerfile
-    args:
-      BASE: ${BASE:-python:3.13-slim-trixie}
   environment: &environment
     # On the `peers` network, the name `peers` resolves to all nodes. Each node binds to its own address among them.
     KVGOSSIP_PEER_LISTEN: peers:7701
@@ -62,7 +58,11 @@ services:
   # The CA's private key stays in the `authority` volume, which no node mounts.
   setup:
     image: ${IMAGE:-kvgossip}
-    build: *build
+    build: # once, for all services that use the image
+      context: ..
+      dockerfile: docker/Dockerfile
+      args:
+        BASE: ${BASE:-python:3.13-slim-trixie}
     entrypoint:
       - sh
       - -euc

@@ -11,10 +11,10 @@
 # Name a node by its service (n1), its service and number (node.2), or its container; `node` means all containers of that
 # service. The script adds iptables rules in the containers' network namespaces, so a restarted container loses them. Each
 # cut replaces the previous one. Requires root, nsenter and iptables on the Docker host.
-# The Compose project is $COMPOSE_PROJECT_NAME, or by default `docker`, which Compose derives from the directory name.
+# The Compose project is $COMPOSE_PROJECT_NAME. The default is `kvgossip` (the top-level compose.yaml) if that is running,
+# and otherwise `docker` (docker/compose.yaml).
 set -euo pipefail
 
-PROJECT=${COMPOSE_PROJECT_NAME:-docker}
 CHAIN=KVGOSSIP_CUT
 
 fail() { echo "partition: $*" >&2; exit 1; }
@@ -22,6 +22,10 @@ usage() { sed -n '/^#   docker/s/^# //p' "$0" >&2; exit 2; }
 
 declare -a ids=() names=()
 declare -A label=() pid=() address=()
+
+default_project() {
+    if [ -n "$(docker ps --quiet --filter label=com.docker.compose.project=kvgossip)" ]; then echo kvgossip; else echo docker; fi
+}
 
 read_cluster() { # every running container that has the peers' network in its service, with its address there
     local id service number place name
@@ -174,5 +178,6 @@ case ${1:-} in cut | heal | status) ;; *) usage ;; esac
 for program in docker nsenter iptables; do
     command -v "$program" >/dev/null || fail "$program is not installed on this host"
 done
+PROJECT=${COMPOSE_PROJECT_NAME:-$(default_project)}
 read_cluster
 "$@"

@@ -1,0 +1,9 @@
+# A five-node cluster for trying kvgossip, on ports 7711 to 7715 of 127.0.0.1. Requires Compose 2.20 or later.
+#
+#   docker compose up --wait
+#
+# It has no cluster secret, TLS or accounts. docker/compose.yaml on its own has all three (docs/CONTAINERS.md).
+
+name: kvgossip
+include:
+  - path: [docker/compose.yaml, docker/compose.open.yaml, docker/compose.build.yaml]
