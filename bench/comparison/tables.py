@@ -14,21 +14,45 @@ _SERVERS = {
     "consul": "Consul {consul}",
 }
 _LOADS = {"get": "hot GETs", "cold": "cold GETs", "put": "durable PUTs", "mixed": "nine GETs to a PUT"}
+_SUMMARY_LOADS = {"redis": ("get", "cold", "put"), "etcd": ("put",)}
+"""Omits Consul and etcd's reads: the measured releases are too old to represent them."""
 
 _Cell = Callable[[Mapping[str, float], str], str | None]
 """Takes the medians and the name of a server. None if the figure was not measured."""
 
 
 def render_comparison(view: str, result: Mapping[str, Any]) -> str:
-    """``view`` is a key of ``VIEWS``."""
-    corner, columns = VIEWS[view]
+    """``view`` is one of ``VIEWS``."""
+    if view == "peers-summary":
+        return _render_summary(result)
+    corner, columns = _TABLES[view]
     rows = [f"| {corner} | {' | '.join(columns)} |", "|---" + "|--:" * len(columns) + "|"]
     for server, title in _SERVERS.items():
         cells = [cell(result["median"], server) for cell in columns.values()]
-        if any(cells) and (view, server) != ("peers-summary", "etcd_h2load"):
-            shown = [title.format_map(result["parameters"]["versions"]), *(cell or "–" for cell in cells)]
-            rows.append(f"| {' | '.join(shown)} |")
+        if any(cells):
+            rows.append(_row(title.format_map(result["parameters"]["versions"]), cells))
     return "\n".join(rows) + "\n"
+
+
+def _render_summary(result: Mapping[str, Any]) -> str:
+    """Paired ratios with their ranges. Absolute rates would mislead, because the host's speed varies."""
+    loads, versions = _SUMMARY_LOADS["redis"], result["parameters"]["versions"]
+    titles = " | ".join(_LOADS[load] for load in loads)
+    rows = [f"| kvgossip over HTTP, relative to | {titles} |", "|---" + "|--:" * len(loads) + "|"]
+    for server, compared in _SUMMARY_LOADS.items():
+        cells = [_paired_ratio(result, f"{load}_to_{server}") if load in compared else None for load in loads]
+        if any(cells):
+            rows.append(_row(_SERVERS[server].format_map(versions), cells))
+    return "\n".join(rows) + "\n"
+
+
+def _row(title: str, cells: list[str | None]) -> str:
+    return f"| {title} | {' | '.join(cell or '–' for cell in cells)} |"
+
+
+def _paired_ratio(result: Mapping[str, Any], key: str) -> str | None:
+    ratios = [run[key] for run in result["runs"] if key in run]
+    return f"**{result['median'][key]:.2f}** ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else None
 
 
 def _rate(load: str, median: Mapping[str, float], server: str) -> str | None:
@@ -50,11 +74,7 @@ def _for_each_load(figure: str, template: str) -> dict[str, _Cell]:
     return {title: partial(_figure, f"{load}_{figure}", template) for load, title in _LOADS.items()}
 
 
-VIEWS: dict[str, tuple[str, dict[str, _Cell]]] = {
-    "peers-summary": (
-        "requests per second on one core",
-        {_LOADS[load]: partial(_rate, load) for load in ("get", "cold", "put")},
-    ),
+_TABLES: dict[str, tuple[str, dict[str, _Cell]]] = {
     "peers-rates": (
         "requests per second",
         {title: partial(_rate_and_ratio, load) for load, title in _LOADS.items()},
@@ -82,3 +102,4 @@ VIEWS: dict[str, tuple[str, dict[str, _Cell]]] = {
     ),
 }
 """By the name that a page uses, which starts with that of the result: the first heading, and the columns."""
+VIEWS = ("peers-summary", *_TABLES)

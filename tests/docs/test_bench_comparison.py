@@ -172,6 +172,17 @@ def test_a_table_has_a_row_for_each_server_that_was_measured() -> None:
     ]
 
 
+def test_the_summary_has_paired_ratios_instead_of_rates() -> None:
+    result = {
+        "median": {"get_per_s_kvgossip": 100_000.0, "get_per_s_redis": 70_000.0, "get_to_redis": 1.0},
+        "runs": [{"get_to_redis": ratio} for ratio in (1.0, 1.5, 0.75)],
+        "parameters": {"versions": {"redis": "7"}},
+    }
+    assert render_comparison("peers-summary", result).splitlines()[2:] == [
+        "| Redis 7, `appendfsync always` | **1.00** (0.75 to 1.50) | – | – |"
+    ]
+
+
 def test_an_unknown_server_is_rejected() -> None:
     with pytest.raises(
         SystemExit, match="unknown server 'etcd_v2'; choose from kvgossip, redis, etcd, consul"

@@ -1,42 +1,88 @@
 """The README's commands work when they are pasted, and the cluster of docs/RUNNING.md works line by line.
 
-``tests/faults/hosts/test_first_screen.py`` goes on with the three machines.
+``tests/faults/hosts/test_first_screen.py`` goes on with the three machines, and
+``tests/docker/test_readme.py`` with Docker.
 """
 
 import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from bench.report import read_results
-from kvgossip.cli.demo.local_cluster import free_addresses
 from tests.api.served import memory_node, serving
-from tests.docs.console import Step, fits
+from tests.docs.console import Shell, fits
 from tests.docs.markdown import ROOT, read, rows, scripts, section
 from tests.docs.nodes import has_curl, has_redis_cli, on_free_ports, run_section, shell
 
 PAGE = read("README.md")
+MAIN_USES = HTTP, _, BENCHMARK = (
+    "Write at one node, read at another",
+    "Run a cluster in Docker",
+    "Measure convergence after a partition",
+)
+
+
+@contextmanager
+def two_nodes(folder: Path) -> Iterator[tuple[Shell, str]]:
+    """Paste the first example. Yields its shell, and the page with the free ports that the nodes use."""
+    api, peer, page = on_free_ports(f"127.0.0.1:7700 127.0.0.1:7701 {PAGE}").split(" ", 2)
+    settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
+    (folder / ".venv/bin").mkdir(parents=True)
+    (folder / ".venv/bin/activate").touch()  # the shell already has the program under test
+    with shell(folder, settings) as terminal:
+        assert paste(terminal, page, HTTP)[-1] == "hello"
+        yield terminal, page
+
+
+def paste(terminal: Shell, page: str, title: str) -> list[str]:
+    """Run the commands below a heading, all of which must succeed. Returns the lines that they print."""
+    (block,) = scripts(section(page, title))
+    return terminal.run(f"set -e\n{block}").rstrip().splitlines()
+
+
+def test_the_readme_opens_with_the_setup_and_the_three_main_uses() -> None:
+    assert scripts(PAGE)[0] == "make demo\nmake test\n"
+    assert tuple(re.findall(r"^## (.+)", PAGE, re.MULTILINE)[:3]) == MAIN_USES
 
 
 @has_curl
-def test_a_node_starts_when_the_commands_are_pasted_as_a_block(tmp_path: Path) -> None:
-    """On free ports, because the default ones may be taken."""
-    _, block = scripts(section(PAGE, "Install it and run a node"))
-    api, peer = free_addresses(2)
-    settings = {"KVGOSSIP_LISTEN": api, "KVGOSSIP_PEER_LISTEN": peer, "KVGOSSIP_URL": f"http://{api}"}
-    with shell(tmp_path, settings) as terminal:
-        assert terminal.run(block.replace("127.0.0.1:7700", api)).rstrip().endswith("\ntrue")
+def test_curl_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
+    with two_nodes(tmp_path) as (terminal, _):
+        (stop,) = re.findall(r"`(kill %.*?)`", PAGE)
+        assert terminal.run(f"{stop}; wait; jobs -r").strip() == ""
 
 
+@pytest.mark.long
+def test_the_benchmark_runs_the_scenario_that_the_readme_describes() -> None:
+    (command,) = scripts(section(PAGE, BENCHMARK))
+    done = subprocess.run(
+        [sys.executable, "-m", *command.split()], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    for text in ("Time to converge", *re.findall(r"\d+,000", section(PAGE, BENCHMARK))):
+        assert text in done.stdout
+
+
+@pytest.mark.long
 @has_curl
 @has_redis_cli
-def test_redis_cli_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
-    (block,) = scripts(section(PAGE, "Use it from a Redis client"))
-    *start, write, get = on_free_ports(block).splitlines()
-    assert write.split()[:3] != get.split()[:3]
-    with shell(tmp_path, {}) as terminal:
-        assert "OK" in terminal.run("\n".join([*start, write])).splitlines()
-        terminal.perform(Step(get, ("hello",)))
+def test_redis_cli_reads_what_curl_wrote_at_another_node(tmp_path: Path) -> None:
+    with two_nodes(tmp_path) as (terminal, page):
+        assert "hello" in paste(terminal, page, "Use it from a Redis client")
+
+
+@pytest.mark.long
+@pytest.mark.linux  # GNU date
+@has_curl
+def test_the_revert_works_right_after_history_is_switched_on(tmp_path: Path) -> None:
+    with two_nodes(tmp_path) as (terminal, page):
+        paste(terminal, page, "Undo a mistake")
+        assert terminal.run("kvgossip get config/db/host").strip() == "db1"
 
 
 def test_the_example_request_of_each_type_succeeds() -> None:
@@ -75,7 +121,11 @@ def test_the_figures_of_speed_are_those_that_were_measured() -> None:
     """The table is generated, and checked with those of the other pages."""
     assert "<!-- bench peers-summary -->" in section(PAGE, "Performance")
     said = " ".join(section(PAGE, "Performance").split())
-    last_node_ms = read_results()["spread-30-nodes-2-hz-100-bytes"]["median"]["lag_last_p50_ms"]
-    converged_s = read_results()["partition-netns"]["median"]["converged_s"]
-    figures = [f"{last_node_ms:.0f} ms", f"{converged_s:.1f} s"]
+    results = read_results()
+    redis = results["redis"]["median"]
+    sites = [results[f"wan-heal-10000-{tcp}"]["median"] for tcp in ("cubic", "bbr")]
+    figures = [
+        *(f"{redis[f'{load}_to_redis']:.2f}" for load in ("get", "set", "set_pipelined")),
+        *(f"{median[key]:.1f}" for key in ("converged_s", "load_average") for median in sites),
+    ]
     assert re.search(".*".join(f" {re.escape(figure)}[ .]" for figure in figures), said), figures

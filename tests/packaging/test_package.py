@@ -78,6 +78,7 @@ def test_every_link_of_the_description_leads_somewhere_on_a_package_index(wheel:
         description = message_from_bytes(packed.read(metadata)).get_payload()
     assert isinstance(description, str)
     assert description.startswith("# kvgossip\n")
+    assert "\n!" not in description, "the remains of an image"
     assert not [link for link in re.findall(r"\]\((.*?)\)", description) if not link.startswith("https://")]
 
 

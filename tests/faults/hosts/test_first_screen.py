@@ -15,9 +15,7 @@ from tests.faults.booted import Machine, booted, connect
 pytestmark = pytest.mark.faults
 
 PAGE = read("README.md")
-_, START = scripts(section(PAGE, "Install it and run a node"))
-"""Without the installation: the program under test is installed already."""
-INVITE, VERIFY = scripts(section(PAGE, "Run a cluster on three machines"))
+START, VERIFY = scripts(section(PAGE, "Run a cluster on three machines"))
 VALUE = "curl --silent http://127.0.0.1:7700/v1/kv/flags/dark-mode"
 CHECK = "kvgossip check --wait 60"
 PROGRAM = f'#!/bin/sh\nexec env PYTHONPATH={ROOT} {sys.executable} -m kvgossip "$@"\n'
@@ -43,8 +41,7 @@ def test_three_machines_have_the_first_value_and_a_stranger_has_not() -> None:
         connect(machines)
         first, second, third, stranger = (enter(terminal(machine)) for machine in machines)
 
-        assert first.run(START).rstrip().endswith("\ntrue")
-        second.run(f"{invitation(first.run(INVITE))} &")
+        second.run(f"{invitation(first.run(START))} &")
         third.run(f"{invitation(first.run('kvgossip invite'))} > serve.log 2>&1 &")
         third.perform(Step(CHECK, ("converged: all 3 nodes hold the same data",)))
         assert third.run(VERIFY).rstrip().endswith("\ntrue")
