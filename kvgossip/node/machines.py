@@ -208,7 +208,7 @@ class Machines:
             table=table,
             kinship=kinship,
             schedule=exchanges.schedule,
-            greet=peers.greet,
+            greet=peers.request_hello,
             wait_for_seeds_ms=profile.wait_for_seeds_ms,
             now_ms=now_ms,
         )
@@ -230,6 +230,7 @@ class Machines:
             rows,
             clock,
             traceless_ms=forgetting.traceless_ms,
+            may_reset=lambda: profile.serves_incomplete or not catching_up.is_incomplete,
             tuning=tuning,
         )
         self.retirement = Retirement(

@@ -331,6 +331,12 @@ class Replica:
         self._peers.set_seeds(seeds)
         self._machines.proof.set_seeds(seeds)
 
+    def handle_pending_seeds(self, seeds: Sequence[Address], now: Now) -> None:
+        """A connection to each of these seeds is open or in progress. An empty node waits for their Hello."""
+        self._catching_up.handle_pending_seeds(seeds)
+        if self._admission.is_started:
+            self._react(now)
+
     def join(self, address: Address, now: Now) -> None:
         """An operator wants this cluster and that of the node at ``address`` to be one."""
         self._peers.join(address)
@@ -523,8 +529,17 @@ class Replica:
         return self._catching_up.is_incomplete
 
     @property
+    def cluster_id(self) -> bytes:
+        return self._peers.kinship.identity.id
+
+    @property
+    def has_joined_data(self) -> bool:
+        """True if this node has joined another cluster that holds data, since it started."""
+        return self._peers.kinship.joined_through is not None
+
+    @property
     def is_looking(self) -> bool:
-        """True while an empty node waits for its seeds to answer: a second, or ``wait_for_seeds_ms``."""
+        """True while an empty node waits for its seeds to answer."""
         return self._catching_up.stage is Stage.LOOKING
 
     @property

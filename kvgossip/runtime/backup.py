@@ -19,8 +19,9 @@ from kvgossip.node.clocks.wall_clock import META_CORRECTION
 from kvgossip.node.contract.effects import Event
 from kvgossip.node.contract.identity import META_GENERATION, META_REPLICA
 from kvgossip.node.last_backup import META_LAST_BACKUP
+from kvgossip.node.members.bootstrap_source import META_BOOTSTRAP_SOURCE
 from kvgossip.node.members.catching_up import META_FIRST_COPY, META_RESTORED
-from kvgossip.node.members.kinship import META_CLUSTER
+from kvgossip.node.members.kinship import META_CLUSTER, META_FORMER_CLUSTER
 from kvgossip.node.members.peers import META_MEMBERS
 from kvgossip.node.members.search import META_SEARCH
 from kvgossip.node.replica import Replica
@@ -34,7 +35,7 @@ from kvgossip.store.base import Snapshot, Store
 LEFT_OUT = frozenset(
     {
         *(META_REPLICA, META_GENERATION, META_WRITER, META_CORRECTION, META_CLUSTER, META_SEARCH),
-        *(META_RESTORED, META_FIRST_COPY, META_LAST_BACKUP),
+        *(META_RESTORED, META_FIRST_COPY, META_BOOTSTRAP_SOURCE, META_FORMER_CLUSTER, META_LAST_BACKUP),
     }
 )
 """``cluster`` has the seed of the digests. Name and identity of the cluster are in ``About``."""

@@ -299,6 +299,9 @@ class Engine:
     def handle_seeds(self, seeds: Sequence[Address]) -> None:
         self._feed(self._replica.handle_seeds, seeds, read_now())
 
+    def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
+        self._feed(self._replica.handle_pending_seeds, seeds, read_now())
+
     def handle_vitals(self, vitals: Vitals) -> None:
         self._feed(self._replica.handle_vitals, vitals, read_now())
 

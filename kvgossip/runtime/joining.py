@@ -14,6 +14,7 @@ from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.member_feed import MemberEventKind, MemberFeed
 from kvgossip.runtime.settings import Settings
 
+PENDING_POLL_S = 0.05
 OTHER_CLUSTER = (
     "it belongs to another cluster with the same name; remove it from --seeds, or run kvgossip join"
 )
@@ -108,7 +109,19 @@ class Joining:
             self._seeds.are_awaited &= is_looking()
             engine.handle_seeds([s for s in self._seeds.addresses() if not self._transport.is_own(s)])
 
+        async def report_pending() -> None:
+            reported = None
+            while is_looking():
+                dialled = filter(self._transport.may_answer, self._seeds.addresses())
+                pending = [*self._seeds.resolving(), *dialled]
+                if pending != reported:
+                    reported = pending
+                    hand_on()
+                    engine.handle_pending_seeds(pending)
+                await asyncio.sleep(PENDING_POLL_S)
+
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(report_pending())
             tasks.create_task(self._seeds.keep_resolved(self._pause_s, hand_on))
             while True:
                 hand_on()  # meanwhile one may have turned out to be this node itself

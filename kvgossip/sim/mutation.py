@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from kvgossip.sim import bootstrap
 from kvgossip.sim.history.mutants import EXPERIMENT as HISTORY
 from kvgossip.sim.members.hunting import run as run_members
 from kvgossip.sim.mutants import MUTANTS
@@ -90,6 +91,8 @@ def hunt(experiment: str | None, seeds: int, first: int) -> None:
     for seed in range(first, first + seeds):
         if experiment in tallies.EXPERIMENTS:
             violation = tallies.run(experiment, seed)
+        elif experiment in bootstrap.EXPERIMENTS:
+            violation = bootstrap.run(experiment, seed)
         elif experiment is None or experiment == HISTORY:
             violation = run_case(Case(seed, has_history=experiment == HISTORY)).violation
         else:
@@ -142,7 +145,7 @@ def table(results: list[Caught]) -> str:
         "violation. `kvgossip sim mutants` generates this page.",
         "",
         "To reproduce a row, run `kvgossip sim check --mutant NAME --first SEED --seeds 1`. If the row names",
-        "an experiment in parentheses, use `sim members EXPERIMENT` or `sim tallies EXPERIMENT` instead of",
+        "an experiment in parentheses, pass it to `sim members`, `sim tallies` or `sim bootstrap` instead of",
         "`sim check`, and for `history` add `--history`. Mutant names use the terms of the code (see the",
         "[glossary](../GLOSSARY.md)).",
         "",

@@ -431,6 +431,8 @@ _TABLE: tuple[tuple[int, Any, Fields], ...] = (
             _appended(_name, ""),
             _appended(_u16, 0),
             _appended(_u64, 0),
+            _appended(_u64, 0),
+            _appended(_u64, 0),
         ),
     ),
     (2, m.Ping, (_u64, _replica, _wall_ms)),

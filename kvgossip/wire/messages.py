@@ -91,6 +91,10 @@ class Hello:
     """The ``FEATURES`` of its release, filled in at sending."""
     repair_bytes_per_s: int = 0
     """The sender's bandwidth limit for repair, filled in at sending; 0 if it has none."""
+    entry_count: int = 0
+    """The size of the sender's copy of the data; 0 if that copy is incomplete."""
+    incomplete_version: int = 0
+    """The version of the sender's member record if its copy is incomplete, otherwise 0."""
 
 
 # -- failure detection (SWIM: Das, Gupta, Motivala 2002; nack: Dadgar, Phillips, Currey 2017) -------------

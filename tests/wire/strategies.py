@@ -152,6 +152,8 @@ MESSAGES: dict[type, st.SearchStrategy[m.Message]] = {
         u64,
         search=st.sampled_from(m.Search),
         is_firm=st.booleans(),
+        entry_count=u64,
+        incomplete_version=u64,
         name=st.text(max_size=8),
     ),
     m.Ping: st.builds(m.Ping, u64, u64.map(ReplicaId), wall_times),

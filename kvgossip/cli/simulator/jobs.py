@@ -1,8 +1,9 @@
 """The arguments that the actions of ``kvgossip sim`` share: which seeds run, where, and on what code."""
 
 import argparse
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,8 @@ from kvgossip.cli.terminal.extras import install_advice
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
+
+    from kvgossip.sim.world.checker import Violation
 
 
 def add_jobs(parser: argparse.ArgumentParser) -> None:
@@ -95,3 +98,26 @@ def run_mutated(arguments: argparse.Namespace, *flags: str) -> ExitCode:
             return ExitCode(subprocess.run(command, env=given, cwd=directory).returncode)
     except MutantError as error:
         raise CommandError(str(error)) from None
+
+
+def run_experiments(
+    arguments: argparse.Namespace,
+    action: str,
+    experiments: Collection[str],
+    run: Callable[[str, int], "Violation | None"],
+) -> ExitCode:
+    """Run the chosen experiments of ``kvgossip sim ACTION`` for each seed, and print the violations."""
+    if arguments.mutant is not None:
+        return run_mutated(arguments)
+    names = chosen_experiments(arguments, experiments)
+    seeds, is_broken = range(arguments.first, arguments.first + arguments.seeds), False
+    with open_executor(arguments) as pool:
+        for name in names:
+            found = list(zip(seeds, pool.map(partial(run, name), seeds), strict=True))
+            broken = [(seed, violation) for seed, violation in found if violation is not None]
+            print(f"{name}: {len(found)} seeds, {len(broken)} broken", flush=True)
+            for seed, violation in broken:
+                is_broken = True
+                print(f"  seed {seed}: {violation.promise} is broken: {violation.saw}")
+                print(f"  again: kvgossip sim {action} {name} --first {seed} --seeds 1")
+    return ExitCode.FAILURE if is_broken else ExitCode.OK

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands
+from kvgossip.cli.simulator import bootstrap as sim_bootstrap
 from kvgossip.cli.simulator import experiments
 from kvgossip.cli.simulator import glomers as sim_glomers
 from kvgossip.cli.simulator import jobs as sim_jobs
@@ -73,6 +74,7 @@ def add_command(commands: Commands) -> None:
     check.set_defaults(run=run_check)
     sim_members.add_action(actions)
     sim_tallies.add_action(actions)
+    sim_bootstrap.add_action(actions)
     sim_glomers.add_action(actions)
     sim_watch.add_action(actions)
     mutants = actions.add_parser(

@@ -30,6 +30,8 @@ class NodeProfile:
     """Notify ``Visible`` with the rows that a commit shows; for traces."""
     announces_arrivals: bool = False
     """Notify ``Arrived`` for all that is news here, with its way; for the laboratory."""
+    serves_incomplete: bool = False
+    """True if watches may be reset from an incomplete copy."""
     wait_for_seeds_ms: int = 0
     """How long an empty node stays unready while a seed does not answer. 0 if no seeds are configured."""
 

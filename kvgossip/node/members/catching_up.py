@@ -11,10 +11,13 @@ copies that, and serves after an exchange with a node that has a complete copy i
 
 A node without seeds is alone at once. Its members may be the ones that look for it, so it can still begin to
 copy. Of two nodes that wrote before they met, the one copies that gives way (``node/members/kinship.py``).
-Empty nodes that were cut off from their seeds become whole among themselves. One that has still never held a
-write when it joins a cluster with data copies after all, or it would pass for a complete copy of that data.
+Empty nodes that were cut off from their seeds become whole among themselves. When they join a cluster with
+data, each of them copies after all, even if it has taken writes. A node of an established cluster stays ready
+meanwhile, but is incomplete like the others. Only a peer that has the new identity counts as a source.
 
-``LOOK_MS`` is too short where seeds are names whose addresses are cached: after a restart of all nodes they
+An empty node goes on looking while it is connecting to a seed, for up to ``CONNECT_MS_MAX``.
+
+That can be too short where seeds are names whose addresses are cached: after a restart of all nodes they
 lead nowhere for half a minute. With ``wait_for_seeds_ms``, a node that has never held a write goes on looking
 for that long, unless every seed has answered. If its seeds lead only to itself, the list may be stale as
 well: then it waits for another node that serves, and so has heard from all seeds of its own.
@@ -40,6 +43,7 @@ from enum import StrEnum
 
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
+from kvgossip.node.members.bootstrap_source import META_BOOTSTRAP_SOURCE, BootstrapSource
 from kvgossip.node.members.kinship import Kinship
 from kvgossip.node.writing.journal import Journal
 from kvgossip.node.writing.staging import Staging
@@ -54,7 +58,9 @@ META_FIRST_COPY = "first-copy"
 data."""
 _LOOKING, _BEGUN = b"\x00", b"\x01"
 LOOK_MS = 1_000
-"""How long an empty node waits for an answer of its seeds. A link takes some milliseconds."""
+"""How long an empty node waits for its seeds if no connection to one is in progress."""
+CONNECT_MS_MAX = 20_000
+"""How long it waits if one is. This covers the time-outs of a name lookup and of opening a link."""
 GIVEN_UP_MS = 30_000
 _TROUBLES = frozenset({STARTING, DATA_INCOMPLETE})
 
@@ -73,7 +79,7 @@ _INCOMPLETE = (Stage.COPYING, Stage.RESTORED)
 
 
 class CatchingUp:
-    """Whether a node holds what its cluster does. Over for good once it is whole and has held a write."""
+    """Whether a node holds what its cluster does."""
 
     def __init__(
         self,
@@ -114,8 +120,14 @@ class CatchingUp:
         self._refused_ms = -GIVEN_UP_MS
         """When another node has refused this one last."""
         self._is_given_up = False
-        self._had_joined_data = False
-        """``Kinship.has_joined_data`` when this node was looked at last."""
+        self._handled_join: BootstrapSource | None = None
+        """The last value of ``Kinship.joined_through`` that this node has reacted to."""
+        self._pending_seeds: Sequence[Address] = ()
+        """The seeds to which no connection attempt has failed yet."""
+        self._hellos: dict[Address, Hello] = {}
+        """The latest Hello of each peer."""
+        self._greeted_ms = now_ms
+        """When peers were last asked which cluster they belong to."""
         self._has_asked_all = False
         """True if no complete copy is in reach, and the others were asked whether this one is as good."""
         self._met: dict[Address, ReplicaId] = {}
@@ -132,7 +144,10 @@ class CatchingUp:
         """The peers that this node has synced with since it became clear that no complete copy exists."""
         self.stage = self._read_stage()
         self._is_resumed = self.stage is Stage.COPYING
-        """True if the copy began before a restart. The directory does not say who the guide was."""
+        """True if the copy began before a restart."""
+        kept = store.get_meta(META_BOOTSTRAP_SOURCE) if self._is_resumed else None
+        self._guide = None if kept is None else BootstrapSource.decode(kept)
+        """The peer that told this node of the data that it copies. Releases up to 0.4.0 did not store it."""
         is_behind = self.stage in (Stage.COPYING, Stage.RESTORED)
         known = (peer.member.peer for peer in table.peers.values())
         self._companions = frozenset(known if is_behind else ())
@@ -158,6 +173,8 @@ class CatchingUp:
     @property
     def is_needed(self) -> bool:
         """True if this node must not serve yet."""
+        if self._guide is not None and self._guide.keeps_serving:
+            return False
         return self.stage in (Stage.LOOKING, Stage.RESTORED) or (
             self.stage is Stage.COPYING and not self._is_given_up
         )
@@ -199,7 +216,7 @@ class CatchingUp:
     def next_deadline_ms(self) -> int | None:
         match self.stage:
             case Stage.LOOKING if self._asked_ms is not None:
-                return min(self._asked_ms + LOOK_MS, self._since_ms + self._wait_for_seeds_ms)
+                return min(self._asked_ms + LOOK_MS, self._since_ms + self._wait_limit_ms())
             case Stage.LOOKING:
                 return self._since_ms + LOOK_MS
             case Stage.ALONE if self._had_company and not self._has_doubt:
@@ -228,14 +245,21 @@ class CatchingUp:
         if not self._met:
             self._is_founder = self._store.tree.root.row_count > 0
         is_news = self._met.get(sender) != hello.me.replica
-        self._met[sender] = hello.me.replica
+        was_source = self._is_confirmed(sender)
+        self._met[sender], self._hellos[sender] = hello.me.replica, hello
+        is_news |= was_source != self._is_confirmed(sender)
         if hello.has_data and sender not in self._holders:
             self._holders.add(sender)
             is_news = True
         if is_news:
             self.handle_members(now_ms)
         if is_first and hello.has_data and self._lacks_first_writes():
+            self._guide = BootstrapSource(sender, hello.me.replica, is_upstream=False)
             self._begin_to_copy(sender, now_ms)
+
+    def handle_pending_seeds(self, seeds: Sequence[Address]) -> None:
+        """Note the seeds to which a connection is open or still being attempted."""
+        self._pending_seeds = seeds
 
     def handle_members(self, now_ms: int) -> None:
         """Something has changed among the members."""
@@ -253,6 +277,9 @@ class CatchingUp:
                 continue
             if self._met.get(address) != peer.member.replica:
                 continue  # it has not said Hello, or another one is at its address now
+            if not self._is_confirmed(address):
+                self._whole_ms[address] = None
+                continue
             if address in self._copying:
                 self._copying.remove(address)
                 self._holders.add(address)
@@ -274,6 +301,9 @@ class CatchingUp:
     def handle_equal(self, peer: Address, at_ms: int) -> None:
         """This node has all that ``peer`` had at ``at_ms``."""
         if self.stage is Stage.WHOLE:
+            return
+        if self.is_incomplete and (self._kinship.is_changing or not self._shares_identity(peer)):
+            self._whole_ms[peer] = None  # sync again once both are in one cluster
             return
         replica = self._met.get(peer)
         if not any(other.member.replica == replica and _is_whole(other) for other in self._table.live()):
@@ -297,9 +327,11 @@ class CatchingUp:
     def look(self, now_ms: int) -> None:
         """See what the time has brought. To be called after every input."""
         self._now_ms = now_ms
-        if self._kinship.has_joined_data and self._lacks_joined_data():
-            self._begin_to_copy("the cluster that this node has joined", now_ms)
-        self._had_joined_data = self._kinship.has_joined_data
+        joined = self._kinship.joined_through
+        if joined is not None and joined is not self._handled_join:
+            self._handle_join(joined, now_ms)
+        if self.is_incomplete and now_ms >= self._greeted_ms + LOOK_MS:
+            self._confirm_peers(now_ms)
         if self.stage is Stage.LOOKING and now_ms >= self._since_ms + LOOK_MS:
             if self._met and self._store.tree.root.row_count and not self._is_founder:  # by a rumor
                 self._holders.update(peer.member.peer for peer in self._table.live())
@@ -338,8 +370,9 @@ class CatchingUp:
                 self._staging.stage_meta(META_FIRST_COPY, _LOOKING)
             case Stage.COPYING:
                 self._staging.stage_meta(META_FIRST_COPY, _BEGUN)
+                self._staging.stage_meta(META_BOOTSTRAP_SOURCE, self._guide.encode() if self._guide else None)
             case Stage.WHOLE:
-                for name in (META_FIRST_COPY, META_RESTORED):
+                for name in (META_FIRST_COPY, META_RESTORED, META_BOOTSTRAP_SOURCE):
                     if self._staging.is_staged(name) or self._store.get_meta(name) is not None:
                         self._staging.stage_meta(name, None)
 
@@ -361,17 +394,63 @@ class CatchingUp:
             return not (self._is_founder or self._store.tree.root.row_count)
         return self.stage is Stage.LOOKING and not self._is_founder
 
-    def _lacks_joined_data(self) -> bool:
-        """True if this node, which has joined a cluster that holds data, must begin to copy that."""
-        if self.stage is Stage.WHOLE:
-            return not (self._had_joined_data or self._kinship.search.was_written)
-        return self.stage in (Stage.LOOKING, Stage.ALONE)
+    def _handle_join(self, joined: BootstrapSource, now_ms: int) -> None:
+        """Start to copy the data of the cluster that this node has just joined."""
+        self._handled_join, self._greeted_ms = joined, now_ms
+        self._as_empty.clear()
+        self._whole_ms = {peer.member.peer: None for peer in self._table.live()}  # earlier rounds are void
+        if self.stage is not Stage.RESTORED:
+            was_serving = not self.is_needed and (self.is_incomplete or self.why_incomplete is None)
+            self._guide = replace(joined, keeps_serving=joined.keeps_serving and was_serving)
+            self._begin_to_copy("the cluster that this node has joined", now_ms)
+        self.handle_members(now_ms)
+
+    def _shares_identity(self, address: Address) -> bool:
+        hello = self._hellos.get(address)
+        return hello is not None and hello.cluster == self._kinship.identity.id
+
+    def _is_confirmed(self, address: Address) -> bool:
+        """False if the peer's member record may call it complete only because that record is out of date.
+
+        The peer may not have joined this cluster yet, or its Hello may have overtaken its new record.
+        """
+        if not self.is_incomplete:
+            return True
+        if not self._shares_identity(address):
+            return False
+        hello = self._hellos[address]
+        member = self._table.find(hello.me.replica)
+        incomplete_at = hello.me.generation, hello.incomplete_version
+        return not hello.incomplete_version or (
+            member is not None and (member.generation, member.version) > incomplete_at
+        )
+
+    def _confirm_peers(self, now_ms: int) -> None:
+        """Ask again the peers that are not known to have joined this cluster, since a Hello can be lost."""
+        self._greeted_ms = now_ms
+        if self._kinship.is_changing:
+            return
+        for peer in self._table.live():
+            if not self._shares_identity(peer.member.peer):
+                self._greet(peer.member.peer)
+        self.handle_members(now_ms)
+
+    def _is_connecting(self) -> bool:
+        """True if this node is empty, and a connection or handshake with a seed is in progress."""
+        search = self._kinship.search
+        answered = {self._table.me.peer, *self._met}
+        return not self._is_founder and bool(search.other_than(self._pending_seeds, answered))
+
+    def _wait_limit_ms(self) -> int:
+        return max(self._wait_for_seeds_ms, CONNECT_MS_MAX if self._is_connecting() else 0)
 
     def _silent_seeds(self) -> list[Address]:
         return self._kinship.search.seeds_other_than({self._table.me.peer, *self._met})
 
     def _lacks_answers(self) -> bool:
-        """True if this node was told to wait for its seeds, and cannot tell yet that they hold no data."""
+        """True if this node has to wait for its seeds, and cannot tell yet that they hold no data."""
+        if self._is_connecting():
+            return True
         if not self._wait_for_seeds_ms:
             return False
         if self._kinship.search.seeds_other_than({self._table.me.peer}):
@@ -380,12 +459,17 @@ class CatchingUp:
 
     def _wait_for_seeds(self, now_ms: int) -> None:
         """Greet the silent seeds every ``LOOK_MS``, and serve alone when the time is up."""
-        is_over = now_ms >= self._since_ms + self._wait_for_seeds_ms
+        limit_ms = self._wait_limit_ms()
+        is_over = now_ms >= self._since_ms + limit_ms
         if not is_over and self._asked_ms is not None and now_ms < self._asked_ms + LOOK_MS:
             return
         silent = self._silent_seeds()
-        cause = f"no response from {', '.join(silent[:3])}" if silent else "the seeds lead only to this node"
-        limit = f"{self._wait_for_seeds_ms / 1_000:g} s (--wait-for-seeds)"
+        named = silent or self._kinship.search.other_than(
+            self._pending_seeds, {self._table.me.peer, *self._met}
+        )
+        cause = f"no response from {', '.join(named[:3])}" if named else "the seeds lead only to this node"
+        setting = "--wait-for-seeds" if limit_ms == self._wait_for_seeds_ms else "--wait-for-seeds raises it"
+        limit = f"{limit_ms / 1_000:g} s ({setting})"
         if is_over:
             reason = f"{cause} within {limit}: this node is now serving, but may lack data; check --seeds"
             self._journal.log("seeds-silent", reason=reason)
@@ -400,17 +484,20 @@ class CatchingUp:
 
     def _begin_to_copy(self, source: str, now_ms: int) -> None:
         self._enter(Stage.COPYING, now_ms)
+        self._is_given_up = self._has_asked_all = False
         if self._kinship.has_joined_data:
             self._companions = frozenset(self._met)
         self.write_record()
-        reason = f"{source} holds data: this node will serve clients once it has a complete copy"
+        self.handle_members(now_ms)
+        waits = "serve clients" if self.is_needed else "report keys as absent only"
+        reason = f"{source} holds data: this node will {waits} once it has a complete copy"
         self._journal.log("catching-up", reason=reason)
 
     def _look_for_source(self, now_ms: int) -> None:
         """Serve without a complete copy if none is in reach for long, and wait again when one is."""
         if self._has_source:
             self._source_ms, self._is_given_up, self._has_asked_all = now_ms, False, False
-        elif not (self._kinship.has_joined_data or self._met or self._others() or self._has_seeds()):
+        elif not (self._guide or self._met or self._others() or self._has_seeds()):
             self._end("there is no other node to catch up with")
         elif not self._has_asked_all and now_ms >= self._source_ms + LOOK_MS:
             self._has_asked_all = True
@@ -419,7 +506,9 @@ class CatchingUp:
             self._is_given_up = True
             self._journal.log(
                 "copy-incomplete",
-                reason="no node with a complete copy is reachable, so this node serves the data that it has",
+                reason="no node with a complete copy is reachable, so this node serves only the keys that it"
+                " has; restore the connection or, if those nodes are gone for good, run"
+                " `kvgossip declare-complete`",
             )
 
     def _is_source(self, peer: Address) -> bool:
@@ -468,10 +557,12 @@ class CatchingUp:
 
     def _has_guide(self) -> bool:
         """True if this node joined a cluster with data through one that is not known to be gone for good."""
-        if self._kinship.guide is None:
+        if self._guide is None:
             return False
-        address, replica = self._kinship.guide
+        address, replica = self._guide.address, self._guide.replica
         peer = self._table.peers.get(replica)
+        if peer is not None and peer.is_live and not self._guide.is_upstream:
+            return False  # each may be the other's guide, so syncing with it has to suffice
         return self._met.get(address, replica) == replica and not (peer is not None and peer.is_forgotten)
 
     def _may_have_lost_guide(self) -> bool:
@@ -520,6 +611,9 @@ class CatchingUp:
     def _end(self, reason: str) -> None:
         """``reason`` is empty if nobody was told that it had begun."""
         self._enter(Stage.WHOLE, self._now_ms)
+        self._guide, self._is_resumed = None, False
+        for peers in (self._met, self._hellos, self._holders, self._copying):
+            peers.clear()
         self.write_record()
         if reason:
             self._journal.log("caught-up", reason=reason)

@@ -13,6 +13,9 @@ Then one identity becomes that of both, and of everybody whom they know: that of
 and is settled, and of two such the elder one. A *stranger* gets nothing but a Hello, which tells it who this
 node is, in case that it knows more.
 
+An established cluster may never have settled, because it has one node or a dead seed. It settles when a
+younger cluster with less than half of its entries would otherwise outrank it, and takes that cluster in.
+
 A node first looks who is at its seeds, and then asks one of them. So it never belongs to two clusters, not
 even for a moment. While it takes over an identity, it talks to no new node. That cluster may take another
 identity before the node has become a member. Then the node follows its *guide*, which told it the first one.
@@ -28,6 +31,8 @@ from kvgossip.config import FEATURES
 from kvgossip.errors import StoreError
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
+from kvgossip.model.member import DATA_INCOMPLETE
+from kvgossip.node.members.bootstrap_source import BootstrapSource
 from kvgossip.node.members.search import SeedSearch
 from kvgossip.node.members.strangers import Strangers
 from kvgossip.node.writing.journal import Journal
@@ -37,6 +42,8 @@ from kvgossip.store.base import Store
 from kvgossip.wire.messages import NO_START, Hello, Search
 
 META_CLUSTER = "cluster"
+META_FORMER_CLUSTER = "former-cluster"
+"""The ID that a node gave up when it settled. Later IDs only get older, so no other one can recur."""
 
 
 class Kinship:
@@ -72,6 +79,11 @@ class Kinship:
         """The node that told the identity of the cluster with data which this one has joined."""
         self.has_joined_data = False
         """True if this node has given way to a cluster that holds data, since it started."""
+        self.joined_through: BootstrapSource | None = None
+        """The peer that last led this node into another cluster with data. Each join makes a new object."""
+        self._former_id = store.get_meta(META_FORMER_CLUSTER)
+        self._newcomer: StartNumber | None = None
+        """The start of the peer that this node settled for, in order to take its cluster in."""
         self._told_by: set[Address] = set()
         """Who has said it. They hear of it once it is durable."""
         kept = store.get_meta(META_CLUSTER)
@@ -89,12 +101,19 @@ class Kinship:
         """The seeds, and what an operator has asked for."""
         return (*self.search.seeds, *self._asked)
 
+    @property
+    def is_changing(self) -> bool:
+        """True from hearing of an identity that this node takes over until that is durable."""
+        return self._next is not None or bool(self._told_by)
+
     def sign(self, hello: Hello, to: Address, known: ReplicaId | None) -> Hello:
         """``hello`` with what it says of this node's cluster.
 
         ``known``: the replica at ``to`` that was taken in; None if there is none.
         """
         is_firm = self.search.is_among(to, self._asked) or (known is not None and self._is_member(known))
+        is_firm |= hello.your_start == self._newcomer
+        is_incomplete = DATA_INCOMPLETE in self._table.me.troubles
         is_leaving = self._next is not None and not self.search.is_over  # nobody must settle where it was
         return replace(
             hello,
@@ -106,6 +125,8 @@ class Kinship:
             is_firm=is_firm,
             name=self._table.me.name,
             features=FEATURES,
+            entry_count=0 if is_incomplete else self._store.tree.root.row_count,
+            incomplete_version=self._table.me.version if is_incomplete else 0,
         )
 
     @property
@@ -146,6 +167,9 @@ class Kinship:
                 return False
             if hello.has_data and not self._is_member(hello.me.replica):
                 self._note_joined(sender, theirs)
+                if self._is_outranked_by_newcomer(mine, theirs, hello):
+                    self._newcomer = hello.me.start_number
+                    self.search.settle()
         self.strangers.forget(sender)
         if follows or self._gives_way(mine, theirs, hello):
             self._next = theirs
@@ -183,6 +207,8 @@ class Kinship:
                 self._told_by.clear()
                 return set()
             self._staging.handle_reseeded()
+        if has_data and taken.id != self.identity.id:
+            self._record_join(taken)
         self.identity = taken
         if has_data:
             self.has_joined_data = True
@@ -193,6 +219,8 @@ class Kinship:
     def stage(self) -> None:
         """Write the records of the cluster with the next batch."""
         self._staging.stage_meta(META_CLUSTER, ClusterRecord(self._name, self.identity).encode())
+        if self._former_id is not None:
+            self._staging.stage_meta(META_FORMER_CLUSTER, self._former_id)
         self.search.stage()
 
     def check_invariants(self) -> None:
@@ -223,6 +251,8 @@ class Kinship:
         """True if this node counts ``sender`` to its cluster, whatever that one says."""
         if self._is_member(hello.me.replica) or self.search.is_among(sender, self._asked):
             return True
+        if hello.me.start_number == self._newcomer:
+            return True
         if not self.search.leads_to(sender) or not self.search.takes_in:
             return False
         is_looking = hello.search is Search.LOOKING or not hello.has_data
@@ -249,7 +279,21 @@ class Kinship:
         their_rank = hello.has_data and hello.search
         return their_rank > my_rank if their_rank != my_rank else theirs < mine
 
+    def _is_outranked_by_newcomer(self, mine: ClusterIdentity, theirs: ClusterIdentity, hello: Hello) -> bool:
+        """True if this node would give way to a younger and much smaller cluster."""
+        is_smaller = 0 < 2 * hello.entry_count < self._store.tree.root.row_count
+        return is_smaller and mine < theirs and self._gives_way(mine, theirs, hello)
+
     # -- details
+
+    def _record_join(self, taken: ClusterIdentity) -> None:
+        assert self.guide is not None
+        is_established = self.search.was_written and (self.search.is_over or self.identity < taken)
+        self.joined_through = BootstrapSource(
+            *self.guide, is_upstream=taken.id != self._former_id, keeps_serving=is_established
+        )
+        if not self.search.is_over:
+            self._former_id = self.identity.id
 
     def _note_joined(self, sender: Address, theirs: ClusterIdentity) -> None:
         """Two clusters that did not know each other become one, which may surprise the people of either."""

@@ -99,6 +99,11 @@ class Peers:
         """Say Hello, as at every new connection."""
         self.acquaintances.greet(to, self._me.known())
 
+    def request_hello(self, to: Address) -> None:
+        """Send a Hello that the peer answers even if the two already know each other."""
+        hello = self.acquaintances.hello_for(to, self._me.known())
+        self._outbox.send(to, replace(hello, has_your_word=False))
+
     def set_seeds(self, seeds: Sequence[Address]) -> None:
         """The seeds were resolved again."""
         self.kinship.search.set_seeds(seeds)
@@ -126,7 +131,7 @@ class Peers:
         told_by = self.kinship.adopt()
         if told_by:
             for address in sorted({*self.membership.live_addresses(), *told_by}):
-                self.greet(address)
+                self.request_hello(address)
         return moves_alone
 
     def receive_hello(self, sender: Address, hello: m.Hello, now_ms: int) -> tuple[bool, str | None]:

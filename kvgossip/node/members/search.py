@@ -88,7 +88,11 @@ class SeedSearch:
 
     def seeds_other_than(self, advertised: Collection[Address]) -> list[Address]:
         """The seeds that are not known to lead to a node that advertises one of these addresses."""
-        return [s for s in self._seeds if s not in advertised and self._behind.get(s) not in advertised]
+        return self.other_than(self._seeds, advertised)
+
+    def other_than(self, dialled: Sequence[Address], advertised: Collection[Address]) -> list[Address]:
+        """Those of ``dialled`` that are not known to lead to a node that advertises one of ``advertised``."""
+        return [s for s in dialled if s not in advertised and self._behind.get(s) not in advertised]
 
     # -- inputs
 

@@ -14,7 +14,8 @@ with which the client can go on at any node:
 * **Otherwise** the client is shown what its mark does not cover: of the keys that changed last
   (``node/watches/recent.py``), or by a walk through all of them.
 
-To begin anew means that the client drops what it has. It is told why.
+To begin anew means that the client drops what it has. It is told why. An incomplete node postpones that until
+its copy is complete, because the client would drop every key that the node has not copied yet.
 """
 
 from collections.abc import Callable, Sequence
@@ -158,6 +159,8 @@ class Source:
     """False if ``find_expired`` may miss some."""
     note_expiry: Callable[[Key, Entry], None]
     """Tell of this entry when its values expire, also where the store has no due for them."""
+    may_reset: Callable[[], bool]
+    """False while the node's copy is incomplete."""
     expired_ms: int = 0
     """Watches were told of what had expired by then."""
 
@@ -213,8 +216,8 @@ class Watch:
 
     @property
     def is_behind(self) -> bool:
-        """True while it waits until this node has seen what its client has."""
-        return self._resumes is not None
+        """True while it waits until this node has seen what its client has, or may reset the client."""
+        return self._resumes is not None or bool(self._anew)
 
     def note(self, key: Key, news: News) -> None:
         """A key of the target has changed."""
@@ -242,6 +245,9 @@ class Watch:
         """
         self._is_idle = False  # whoever asks goes on until there is nothing
         if self._resumes is not None and not self._resume(self._resumes, now):
+            self._is_idle = True
+            return None
+        if self._anew and not self._source.may_reset():
             self._is_idle = True
             return None
         wall_ms = self._source.clock.wall_ms(now)
@@ -329,7 +335,7 @@ class Watch:
         source = self._source
         is_judged = source.frontiers.is_judged
         if is_judged or not source.staging.committed_clock.includes(seen.needed or seen.clock):
-            if now.monotonic_ms < self._gives_up_ms:
+            if now.monotonic_ms < self._gives_up_ms or not source.may_reset():
                 return False
             self._resumes = None
             self._begin(FORGOTTEN if is_judged else LACKING)

@@ -51,6 +51,7 @@ class Watching:
         clock: WallClock,
         *,
         traceless_ms: Callable[[int], int],
+        may_reset: Callable[[], bool],
         tuning: Tuning,
     ) -> None:
         """``traceless_ms``: until when values have expired that may be gone without a trace, by wall time."""
@@ -72,6 +73,7 @@ class Watching:
             self._find_expired,
             self._has_dues,
             self._note_expiry,
+            may_reset,
         )
         self._by_key: dict[Key, dict[Watch, None]] = {}
         self._by_prefix: dict[Key, dict[Watch, None]] = {}

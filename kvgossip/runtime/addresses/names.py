@@ -52,6 +52,10 @@ class Names:
         """The addresses that ``host`` had when it was last found; none if it never was."""
         return self._found.get(host, ())
 
+    def is_underway(self, host: str) -> bool:
+        """True while the system resolves ``host``, even if ``look_up`` has timed out."""
+        return host in self._underway
+
     async def find(self, host: str) -> tuple[str, ...]:
         """The addresses of ``host``, if need be those it had. Raises ``LookupFailedError``."""
         known = self._found.get(host)

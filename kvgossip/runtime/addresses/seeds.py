@@ -30,6 +30,8 @@ class Seeds:
             endpoint: [endpoint.address] for endpoint in self._endpoints if endpoint.is_numeric
         }
         self._unresolved: dict[Endpoint, str] = {}
+        self._rejected: set[Endpoint] = set()
+        """The names of which a lookup has ended with an error."""
         self.are_awaited = False
         """True while the node stays unready until all seeds have answered. Then every name without an
         address stands for itself, and names are looked up more often."""
@@ -44,6 +46,15 @@ class Seeds:
         for endpoint in self._endpoints:
             found += self._found_for(endpoint) or ([endpoint.address] if self.are_awaited else [])
         return tuple(dict.fromkeys(found or [endpoint.address for endpoint in self._endpoints]))
+
+    def resolving(self) -> list[Address]:
+        """The names that have no address because their first lookup has not ended yet."""
+        return [
+            endpoint.address
+            for endpoint in self._endpoints
+            if not self._found_for(endpoint) and endpoint not in self._rejected
+            if endpoint not in self._unresolved or self._names.is_underway(endpoint.host)
+        ]
 
     def _found_for(self, endpoint: Endpoint) -> Sequence[Address]:
         """Those that were found here, or else by whoever has looked the name up before.
@@ -82,6 +93,8 @@ class Seeds:
             hosts = await self._names.look_up(endpoint.host)
         except LookupFailedError as error:
             reason = str(error)
+            if not self._names.is_underway(endpoint.host):
+                self._rejected.add(endpoint)
             if endpoint not in self._unresolved:
                 self._handle_event(Event("seed-unresolved", {"seed": str(endpoint), "reason": reason}))
             self._unresolved[endpoint] = reason

@@ -58,6 +58,8 @@ class Peer:
     """Since when frames have waited for a link, if any do."""
     has_failed: bool = False
     """The last try failed, or frames waited too long. New frames are dropped until it is reached."""
+    is_rejected: bool = False
+    """The last attempt ended with an error other than a time-out, such as a refused connection."""
     trouble: str = ""
     """The reason that was logged last; empty while all is well."""
     reason: str = ""

@@ -262,6 +262,14 @@ class Transport:
         """True if ``address`` is known to lead to this very process."""
         return address in self._own
 
+    def may_answer(self, address: Address) -> bool:
+        """True if a link to ``address`` is open or may still open: attempts have at most timed out."""
+        peer = self._peers.get(self._aliases.get(address, address))
+        if peer is None:
+            return not self.is_own(address)
+        is_in_handshake = peer.try_count > self._openings.count_connecting(peer.address)
+        return peer.link is not None or is_in_handshake or not peer.is_rejected
+
     def last_answer(self, address: Address) -> SeedAnswer:
         """How the last try to reach ``address`` ended."""
         return SeedAnswer(SeedState.ITSELF) if self.is_own(address) else self._answers.of(address)
@@ -437,6 +445,7 @@ class Transport:
             self._disown(peer)
         except HandshakeError as error:
             self._secret_vote.note_refused(peer.address, error)
+            peer.is_rejected = not isinstance(error, SameAddressError)
             pause_s = REFUSED_RETRY_S
             if isinstance(error, SameAddressError):
                 pause_s = RETRY_S  # either node may find another address by itself
@@ -444,6 +453,7 @@ class Transport:
             self._give_up_try(peer, started_s, pause_s, "peer-refused", _explain(error))
             self._handlers.handle_refused(peer.address)
         except (ClientError, OSError, TimeoutError, EndpointError, ValueError) as error:
+            peer.is_rejected = not isinstance(error, TimeoutError)
             is_open = is_only_here(peer.address) or self._answers.of(peer.address).was_reached
             reason = why_not_reached(error, if_it_runs="" if is_open else MAY_BE_ON_LOOPBACK)
             self._give_up_try(peer, started_s, RETRY_S, "peer-unreachable", reason)

@@ -5,15 +5,16 @@ all keys that some other node held when this one started, or when it began to co
 copying is no measure. One that completes its copy meanwhile passes on the measure that it was found to meet,
 never what it happens to hold. A node that was started between two clusters counts for the one that it joined.
 
-A node is not judged if it knows none of the holders, as a member or a seed, or if it has logged that it
-reaches no complete copy and serves what it has. Such a node has met no measure, so if it becomes whole later,
-it gives what it holds. A damaged disk gives what it has left, and so does a directory that was put back:
-nobody can tell that there was more.
+A node that has logged that it reaches no complete copy may be ready, but must go on reporting that it is
+incomplete. Whenever a node claims a complete copy, it must hold the keys of ``RequiredKeys``: also after
+it has given up or restarted, if it knows none of the holders, and if it never logged that it copies. Only
+forgetting a member lifts that. A damaged disk gives what it has left, and so does a directory that was put
+back: nobody can tell that there was more.
 """
 
 from kvgossip.model.ids import Key
 from kvgossip.node.contract.effects import Event
-from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.checker import Checker, CopyState
 from kvgossip.sim.world.history import History
 from kvgossip.sim.world.ledger import Ledger
 
@@ -30,6 +31,11 @@ class WholeBeforeServing(Checker):
         self._given_up: set[str] = set()
         """Those of them that have logged that they reach no complete copy."""
         self._damaged: set[str] = set()
+        self._required = RequiredKeys(ledger)
+
+    def on_copy_state(self, node: str, state: CopyState) -> None:
+        if missing := self._missing(node, self._required.update(node, state)):
+            raise self.fail(f"{node} claims a complete copy, and lacks {len(missing)} keys: {missing[:3]}")
 
     def on_started(self, node: str) -> None:
         self._copying.pop(node, None)
@@ -43,17 +49,14 @@ class WholeBeforeServing(Checker):
             for other in self._ledger.disks
             if other != node and other not in self._partial
             if other not in self._ledger.strangers or other in self._ledger.undecided
-            if (keys := self._keys(other)) or other in self._damaged
+            if (keys := _keys(self._ledger, other)) or other in self._damaged
         }
 
-    def _keys(self, node: str) -> set[Key]:
-        disk = self._ledger.disks[node]
-        return {*disk.rows, *disk.tallies}
-
     def on_replaced(self, node: str) -> None:
+        self._required.handle_replaced(node)
         self._damaged.discard(node)
         self._partial.discard(node)
-        keys = self._keys(node)
+        keys = _keys(self._ledger, node)
         for other, held in self._held.items():
             owed = held.pop(node, keys)
             if keys and other != node:
@@ -75,7 +78,9 @@ class WholeBeforeServing(Checker):
             if node in self._given_up:
                 self._given_up.remove(node)
                 for passed_on in self._copying.values():
-                    passed_on.append(self._keys(node))
+                    passed_on.append(_keys(self._ledger, node))
+        elif event.name == "member-forgotten":
+            self._required.limit(node, _keys(self._ledger, node))
         elif event.name == "copy-incomplete":
             self._given_up.add(node)
             self._copying.pop(node, None)
@@ -102,3 +107,53 @@ class WholeBeforeServing(Checker):
 
     def _missing(self, node: str, keys: set[Key]) -> list[Key]:
         return sorted(key for key in keys if self._ledger.lacks(node, key))
+
+
+class RequiredKeys:
+    """The keys that each node must hold before it may call its copy complete.
+
+    The requirement arises when a node joins a cluster with data or reports itself incomplete, whatever it
+    logs and whichever peers it knows. It lasts across restarts. Any complete node of the cluster is a valid
+    source, so it consists of the keys that all of them hold, and that the other incomplete nodes must get
+    too.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self._clusters: dict[str, bytes] = {}
+        self._required: dict[str, set[Key]] = {}
+
+    def update(self, node: str, state: CopyState) -> set[Key]:
+        """Record the new state of a node, and return the keys that it must hold now."""
+        has_moved = self._clusters.get(node) != state.cluster_id
+        self._clusters[node] = state.cluster_id
+        if has_moved:
+            self._required.pop(node, None)
+        if node not in self._required and (state.is_incomplete or (has_moved and state.has_joined_data)):
+            sources = [self._required.get(peer, _keys(self._ledger, peer)) for peer in self._peers(node)]
+            self._required[node] = set.intersection(*sources) if sources else set()
+        if state.is_incomplete:
+            return set()
+        if node not in self._required:
+            self.limit(node, _keys(self._ledger, node))
+        return self._required.pop(node, set())
+
+    def limit(self, node: str, keys: set[Key]) -> None:
+        """Require no more than ``keys`` in the cluster of ``node``, because a source may have no more."""
+        for other in (node, *self._peers(node)):
+            if other in self._required:
+                self._required[other] &= keys
+
+    def handle_replaced(self, node: str) -> None:
+        """An operator has replaced a disk, which may have held the only copy of some keys."""
+        self.limit(node, _keys(self._ledger, node))
+        self._required.pop(node, None)
+
+    def _peers(self, node: str) -> list[str]:
+        cluster = self._clusters.get(node)
+        return [other for other, its in self._clusters.items() if its == cluster and other != node]
+
+
+def _keys(ledger: Ledger, node: str) -> set[Key]:
+    disk = ledger.disks[node]
+    return {*disk.rows, *disk.tallies}

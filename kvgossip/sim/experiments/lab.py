@@ -11,6 +11,7 @@ from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key, Kind, make_key
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.value import Value
+from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Injected
@@ -37,6 +38,7 @@ class Lab:
         *,
         zones: Sequence[str] = (),
         line: Line | None = None,
+        checkers: Sequence[type[Checker]] = (),
     ) -> None:
         """``zones``: the zone of each node, if they have any. ``line``: what connects any two zones."""
         self._seed = seed
@@ -46,10 +48,11 @@ class Lab:
         self.injected: Injected = Injected()
         self._secret = ClusterSecret.derive("lab", b"a secret of the lab")
         self.cluster = Cluster(self.scheduler, Trace(None), self.injected, self._make_rng("network"))
+        self.cluster.checkers += [checker(self.cluster.history, self.cluster.ledger) for checker in checkers]
         self.network = self.cluster.network
         self.network.line = line
         for number in range(node_count):
-            seeds = [address_of(other) for other in range(SEED_COUNT) if other != number]
+            seeds = [address_of(other) for other in range(min(SEED_COUNT, node_count)) if other != number]
             self.add_node(number, seeds, zones[number] if zones else "")
         self.nodes = self.cluster.nodes
         for node in self.nodes:

@@ -105,6 +105,15 @@ def lasting_values(entry: Register | None) -> set[Dot]:
     return {part.dot for part in parts if part.value is not None and not part.value.expires_ms}
 
 
+@dataclass(frozen=True, slots=True)
+class CopyState:
+    """What a node reports about its copy of the data. The fields are properties of ``Replica``."""
+
+    cluster_id: bytes
+    has_joined_data: bool
+    is_incomplete: bool
+
+
 class Checker:
     """Checks nothing itself: each checker overrides the notifications that its promise needs."""
 
@@ -142,6 +151,9 @@ class Checker:
 
     def on_serving(self, node: str, known: set[str]) -> None:
         """A node that had to wait may serve from now on. ``known``: its seeds, and the members it knows."""
+
+    def on_copy_state(self, node: str, state: CopyState) -> None:
+        """A node has started, changed its cluster, or become complete or incomplete."""
 
     def on_leaving(self, node: str) -> None:
         """A node begins to leave in order."""

@@ -15,7 +15,7 @@ from kvgossip.model.encoding import decode_clock
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.contract.effects import Commit, Done, Event, Notify, Now, Send, Visible
 from kvgossip.node.replica import Replica
-from kvgossip.sim.world.checker import Checker, NodeLook, NodeState, Violation
+from kvgossip.sim.world.checker import Checker, CopyState, NodeLook, NodeState, Violation
 from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.connections import Connections
 from kvgossip.sim.world.disk import SimDisk
@@ -185,13 +185,24 @@ class Cluster:
                     self._take_event(node, event)
         if replica.frontier.name not in self.agreed_in:
             self.agreed_in[replica.frontier.name] = replica.status().cluster_id
-        if node.is_waiting is not replica.is_catching_up:
-            node.is_waiting = replica.is_catching_up
-            if not node.is_waiting:
-                known = self._known_to(node, replica)
-                for checker in self.checkers:
-                    checker.on_serving(node.name, known)
+        self._report_copy_state(node, replica)
         self._set_timer(node, replica)
+
+    def _report_copy_state(self, node: SimNode, replica: Replica) -> None:
+        """Tell the checkers when a node becomes ready, complete or incomplete."""
+        is_done = node.is_waiting and not replica.is_catching_up
+        node.is_waiting = replica.is_catching_up
+        state = replica.cluster_id, replica.has_joined_data, replica.is_incomplete
+        if state != node.copy_state:
+            was_incomplete = node.copy_state is not None and CopyState(*node.copy_state).is_incomplete
+            is_done |= was_incomplete and not replica.is_incomplete
+            node.copy_state = state
+            for checker in self.checkers:
+                checker.on_copy_state(node.name, CopyState(*state))
+        if is_done:
+            known = self._known_to(node, replica)
+            for checker in self.checkers:
+                checker.on_serving(node.name, known)
 
     def _known_to(self, node: SimNode, replica: Replica) -> set[str]:
         """The nodes that are members for ``node``, or its seeds."""

@@ -39,6 +39,8 @@ class SimNode:
     """True once the first commit of this start is done."""
     is_waiting: bool = False
     """True while it must not serve, because it may lack what others hold."""
+    copy_state: tuple[bytes, bool, bool] | None = None
+    """The fields of the last ``CopyState`` that the checkers were given."""
     deadline_ms: int | None = None
     """The replica's next deadline, by its monotonic clock."""
     timer_us: int | None = None
@@ -98,7 +100,7 @@ class SimNode:
         self.disk.crash(is_power_loss=is_power_loss)
         self.replica = None
         self.is_started = self.is_frozen = self.is_waiting = False
-        self.deadline_ms = self.timer_us = None
+        self.deadline_ms = self.timer_us = self.copy_state = None
         self.backlog.clear()
         self.tickets.clear()
         lost, self.asked = list(self.asked.values()), {}

@@ -179,3 +179,23 @@ def test_a_name_without_an_address_is_a_seed_while_the_node_waits_for_all() -> N
     seeds = Seeds(("127.0.0.9:7701", "nodes.example:7701"), Names(), lambda event: None)
     seeds.are_awaited = True
     assert seeds.addresses() == ("127.0.0.9:7701", "nodes.example:7701")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("host", ["127.0.0.1", "slow.example"], ids=["handshake", "name lookup"])
+def test_an_empty_node_is_unready_while_it_connects_to_a_seed(resolve: Resolve, host: str) -> None:
+    resolve({"slow.example": SILENT})
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+            node = Loopback("n1", seeds=(f"{host}:{silent.getsockname()[1]}",))
+            await started(stack, node)
+            await until(lambda: node.is_ready or "waiting-for-seeds" in node.lines.getvalue())
+            assert not node.is_ready
+            if host == "127.0.0.1":
+                silent.close()
+                await until(lambda: node.is_ready)
+                assert "seeds-silent" not in node.lines.getvalue(), "a refused connection ends the wait"
+
+    run(main())

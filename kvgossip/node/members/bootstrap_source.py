@@ -1,0 +1,37 @@
+"""The durable record of the peer from which a node learned that its cluster has data.
+
+That peer may fall silent before it becomes a member. Without this record, a restarted node that knows only
+other bootstrapping nodes would conclude that no better copy exists.
+"""
+
+import struct
+from dataclasses import dataclass
+
+from kvgossip.errors import EncodingError
+from kvgossip.model.ids import Address, ReplicaId
+
+META_BOOTSTRAP_SOURCE = "bootstrap-source"
+_HEADER = struct.Struct(">Q??")
+
+
+@dataclass(frozen=True, slots=True)
+class BootstrapSource:
+    address: Address
+    replica: ReplicaId
+    is_upstream: bool
+    """True if the peer was in the cluster before this node. Otherwise it may be waiting for this node."""
+    keeps_serving: bool = False
+    """True if this node stays ready while it copies, because it belongs to an established cluster."""
+
+    def encode(self) -> bytes:
+        return _HEADER.pack(self.replica, self.is_upstream, self.keeps_serving) + self.address.encode()
+
+    @staticmethod
+    def decode(raw: bytes) -> "BootstrapSource":
+        """Parse a stored record. Raises ``EncodingError``."""
+        try:
+            replica, is_upstream, keeps_serving = _HEADER.unpack_from(raw)
+            address = Address(raw[_HEADER.size :].decode())
+        except (struct.error, UnicodeDecodeError):
+            raise EncodingError("the bootstrap record in the data directory is corrupt") from None
+        return BootstrapSource(address, ReplicaId(replica), is_upstream, keeps_serving)

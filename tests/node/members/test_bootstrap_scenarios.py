@@ -1,0 +1,21 @@
+"""The bootstrap scenarios pass, and catch their mutants."""
+
+import pytest
+
+from kvgossip.sim.bootstrap import EXPERIMENTS, run
+from kvgossip.sim.mutants import MUTANTS
+from kvgossip.sim.mutation import try_mutant
+from kvgossip.sim.world.mutant import Mutant
+from tests.suites import long
+
+
+@pytest.mark.parametrize("seed", [0, *map(long, range(1, 12))])
+@pytest.mark.parametrize("name", EXPERIMENTS)
+def test_a_new_site_never_passes_for_complete(name: str, seed: int) -> None:
+    assert run(name, seed) is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.experiment in EXPERIMENTS], ids=lambda m: m.name)
+def test_a_scenario_catches_its_mutant(mutant: Mutant) -> None:
+    assert try_mutant(mutant, seeds=10).promise == mutant.promise
