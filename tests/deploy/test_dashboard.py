@@ -50,6 +50,7 @@ def expression(target: dict[str, Yaml]) -> str:
     return text
 
 
+@pytest.mark.linux
 def test_every_panel_reads_what_a_node_tells() -> None:
     series = series_of_a_node()
     for target in targets():

@@ -107,6 +107,7 @@ def test_an_interpreter_built_with_optimisation_is_told_from_its_build(
     assert interpreter.is_optimized(build) is expected
 
 
+@pytest.mark.linux
 def test_a_result_names_its_interpreter_and_so_does_its_table(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -119,6 +120,7 @@ def test_a_result_names_its_interpreter_and_so_does_its_table(
         assert python in render_page("<!-- bench x -->\n<!-- end -->", {"x": result})
 
 
+@pytest.mark.linux
 def test_what_a_slow_interpreter_measured_is_printed_and_not_kept(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

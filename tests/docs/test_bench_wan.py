@@ -68,6 +68,7 @@ def test_bad_arguments_are_rejected(arguments: list[str]) -> None:
         wan.main(arguments)
 
 
+@pytest.mark.linux
 def test_the_report_shows_medians_and_rows_that_were_not_measured() -> None:
     text = render_wan(measured("heal-100", "bbr", [1.0, 1.5, 9.0]))
     assert f"keys | time to converge | 0.16 s | 1.5 s | {NOT_MEASURED} | at most 2 s |" in text
@@ -75,11 +76,13 @@ def test_the_report_shows_medians_and_rows_that_were_not_measured() -> None:
     assert f"| – | {NOT_MEASURED} | {NOT_MEASURED} | at most 5 s |" in text
 
 
+@pytest.mark.linux
 def test_only_bbr_can_miss_a_target() -> None:
     assert "(missed)" in render_wan(measured("heal-100", "bbr", [2.5]))
     assert "(missed)" not in render_wan(measured("heal-100", "cubic", [2.5]))
 
 
+@pytest.mark.linux
 def test_the_slowest_window_counts_and_a_timeout_is_only_a_lower_bound() -> None:
     text = render_wan(measured("windows", "bbr", [3.0, 3.0, ROWS["windows"].timeout_s]))
     assert f"| more than 5 s | {NOT_MEASURED} | at most 4 s (missed) |" in text

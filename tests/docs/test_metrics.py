@@ -34,6 +34,7 @@ def scrape(served: Served) -> str:
     return answer.body.decode()
 
 
+@pytest.mark.linux
 def test_docs_and_node_agree_on_every_metric_its_type_its_labels_and_its_help(tmp_path: Path) -> None:
     with serving(disk_node(tmp_path)) as served:
         families = list(text_string_to_metric_families(scrape_all(served)))

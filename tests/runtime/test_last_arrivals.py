@@ -4,9 +4,12 @@ import asyncio
 import socket
 from select import select
 
+import pytest
+
 from kvgossip.runtime.listening.last_arrivals import accept_last
 
 
+@pytest.mark.linux
 def test_the_kernel_connects_nobody_after_the_last_arrivals() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as late:
         place = listening.getsockname()

@@ -51,6 +51,7 @@ def test_a_silent_peer_is_given_up_and_reached_again_after_the_heal() -> None:
     run_with_two(main)
 
 
+@pytest.mark.linux
 @pytest.mark.usefixtures("quick_silence")
 @pytest.mark.parametrize("acknowledged_s", [0.0, 30.0])
 def test_an_unanswered_link_is_kept_alive_by_pings_and_needs_none_while_all_is_acknowledged(
