@@ -32,6 +32,7 @@ def tls(
     return RenewableTls("nodes", files, is_required=is_required, report=lambda name, fields: None)
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize("run", [run, asyncio.run])
 def test_frames_travel_in_both_directions_in_order(
     tmp_path: Path, run: Callable[[Coroutine[None, None, None]], None]
