@@ -36,6 +36,7 @@ class Listener:
     """What the engine needs of a replica, with one deadline; it writes down what comes in which order."""
 
     clock_correction_ms = 0
+    is_incomplete = False
 
     def __init__(self, due_ms: int) -> None:
         self.heard: list[str] = []
