@@ -48,7 +48,7 @@ async function showHistory(pane, kind, name, wanted, onChange, outcome = null) {
 
   const linked = versions.find((version) => version.version === wanted);
   const first = linked ?? versions.find((version) => !isLive(version) && !version.deleted) ?? versions[0];
-  const titles = ["Time", "Account", "Node", "Value", "State"].map((title) => el("th", { scope: "col", class: title === "Value" && "wide" }, title));
+  const titles = ["Version", "Time", "Account", "Node", "Value", "State"].map((title) => el("th", { scope: "col", class: title === "Value" && "wide" }, title));
   const switchOn = `kvgossip history --keep 30d ${kind === "mv" ? "--mv " : ""}--prefix${name.startsWith("-") ? "=" : " "}${quoted(folderOf(name) || name)}`;
   fill(pane, detailCard({
     type: kind,
@@ -82,7 +82,8 @@ function versionRow(version, onChoose) {
   const described = version.deleted ? "deleted" : version.purged ? "purged" : version.value === "" ? "empty"
     : version.value == null && `${version.value_base64 ? "binary, " : ""}${bytes(version.size)}`;
   return el("tr", { onclick: onChoose },
-    el("td", {}, el("button", { type: "button", class: "link" }, fullTime(version.time_ms))),
+    el("td", {}, el("button", { type: "button", class: "link", title: version.version }, shortVersion(version.version))),
+    el("td", {}, rfc3339Time(version.time_ms)),
     [version.account, version.node].map((text) => el("td", {}, text ? named(text) : "–")),
     el("td", { class: "value wide" }, described ? el("i", { class: "soft" }, described) : named(version.value.slice(0, 80).replace(/\s+/g, " "))),
     el("td", {}, el("span", { class: `tag ${tone}`, title: meaning }, label)));

@@ -26,9 +26,13 @@ function roundTripOf(member) {
   return member.is_self || ms == null ? "–" : `${ms.toFixed(1)} ms`;
 }
 
+const isLoopback = (address) => /^(localhost|127(\.\d+){3}|\[::1\]):\d+$/i.test(address);
+/** True if a member may run on another host and accepts only local clients. From here, its address leads to a different node. */
+const isLoopbackOnly = (member) => !member.is_self && isLoopback(member.api) && !isLoopback(member.peer);
+
 /** The columns after name and status. Those that are `measured` go stale when a node stops answering. */
 const COLUMNS = [
-  { title: "Address", style: "wide", read: (member) => member.api },
+  { title: "Address", style: "wide", read: (member) => (isLoopbackOnly(member) ? "loopback only" : member.api) },
   { title: "Zone", style: "wide", read: (member) => member.zone || "–" },
   { title: "Version", style: "wide", read: (member) => member.software },
   { title: "Last seen", style: "num", read: (member) => (member.is_self || member.heard_ms_ago == null ? "–" : `${duration(member.heard_ms_ago)} ago`) },
@@ -124,7 +128,9 @@ function showMember(panel, member) {
         isGone && !may("operate") && el("span", { class: "soft" }, `Forgetting a node ${whyDenied("operate")}.`),
         isGone && asking("Forget…", `Remove ${plain(member.name)} from the cluster? It rejoins if it comes back.`, "Forget", forget, "operate")),
       el("div", { class: "body tasks" }, el("dl"), !isGone && !member.is_self && [
-        el("p", {}, "Remove it from the cluster and stop its process"), command(`kvgossip leave --url ${quoted(`${location.protocol}//${member.api}`)}`),
+        el("p", {}, "To remove it from the cluster and stop its process, run this",
+          isLoopback(member.api) ? [" ", el("strong", {}, "on ", named(member.name), "'s own host"), ". On any other host, it would stop the node there."] : ":"),
+        command(`kvgossip leave --url ${quoted(`${location.protocol}//${member.api}`)}`),
       ]));
   }
   const isCountUnknown = !member.entries && !/^0+$/.test(member.root); // it has data, and does not say how much
@@ -134,7 +140,7 @@ function showMember(panel, member) {
     ["Entries", isCountUnknown ? "Not reported by its version" : `${number(member.entries)}, including tombstones`
       + (member.staleness_ms ? `; its data may be ${duration(member.staleness_ms)} old` : "")],
     [member.state === "alive" ? "Load" : "Last known load", measures.join(" · "), member.state !== "alive" && "soft"],
-    ["Client address", member.api],
+    ["Client address", isLoopbackOnly(member) ? `${member.api} (loopback only)` : member.api],
     ["Peer address", member.peer],
     ["Zone", member.zone || "None"],
     ["Tags", Object.entries(member.tags).map(([name, text]) => `${name}=${text}`).join(", ") || "None"],

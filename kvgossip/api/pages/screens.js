@@ -19,7 +19,7 @@ let silentSinceMs = 0;
 
 /** Remember whom the reader could ask instead, and the names of all. */
 function noteMembers(members) {
-  others = members.filter((member) => !member.is_self && member.state === "alive").slice(0, 5);
+  others = members.filter((member) => !member.is_self && member.state === "alive" && !isLoopbackOnly(member)).slice(0, 5);
   members.forEach((member) => nodes.set(member.replica, member.name));
   if (!HAS_ACCOUNTS) setText($("who"), `Node ${plain(members.find((member) => member.is_self).name)}`);
 }

@@ -120,9 +120,16 @@ function every(periodMs, act, onError) {
 // -- words
 
 const number = (count) => count.toLocaleString("en");
-const clockTime = (ms = Date.now()) => new Date(ms).toLocaleTimeString("en-GB");
-const fullTime = (ms) => new Date(ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+const clockTime = (ms = Date.now()) => new Date(ms).toLocaleTimeString("en-GB", { timeStyle: "long" });
+const fullTime = (ms) => new Date(ms).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });
 const plural = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
+
+/** The local time with its UTC offset, in the form that `kvgossip revert --to` accepts. */
+function rfc3339Time(ms) {
+  const offsetMs = -60_000 * new Date(ms).getTimezoneOffset();
+  const offset = offsetMs ? (offsetMs < 0 ? "-" : "+") + new Date(Math.abs(offsetMs)).toISOString().slice(11, 16) : "Z";
+  return new Date(ms + offsetMs).toISOString().slice(0, -5) + offset;
+}
 
 function bytes(count) {
   if (count == null) return "–";

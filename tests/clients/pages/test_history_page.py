@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
+from kvgossip.service.history.times import parse_time_ms
 from tests.api.served import Served, memory_node, serving
 from tests.cli.bench.nodes import wait_until
 from tests.clients.pages.test_pages import FAINT_TEXTS, MARKUP, key_screen, page, sign_in
@@ -18,7 +19,7 @@ from tests.security.accounts import password, write_accounts
 pytestmark = pytest.mark.clients
 
 ROWS = "[...document.querySelectorAll('.versions tbody tr')]"
-CELLS = f"{ROWS}.map((row) => [...row.cells].slice(1).map((cell) => cell.textContent))"
+CELLS = f"{ROWS}.map((row) => [...row.cells].slice(2).map((cell) => cell.textContent))"
 CHANGES = "[...document.querySelectorAll('.diff ins, .diff del')].map((one) => one.textContent)"
 VIEW = "View of the version"
 
@@ -114,6 +115,21 @@ def test_an_expired_version_needs_a_ttl_and_the_errors_of_the_node_are_shown(
     tab.click("Restore")
     tab.shows("Restored version")
     assert "kv-expires" in served.get("/v1/kv/app/lease").headers
+
+
+@pytest.mark.parametrize(
+    ("zone", "offset"), [("Pacific/Honolulu", "-10:00"), ("Asia/Kolkata", "+05:30"), ("UTC", "Z")]
+)
+def test_a_row_has_its_version_and_a_time_that_revert_reads_correctly(
+    tab: Tab, served: Served, zone: str, offset: str
+) -> None:
+    tab.call("Emulation.setTimezoneOverride", timezoneId=zone)
+    open_history(tab, served, f"app/{zone}", b"x")
+    (version,) = served.get(f"/v1/history/kv/app/{zone}").json()["versions"]
+    name, time, *_ = tab.until(f"[...{ROWS}[0].cells].map((cell) => cell.textContent)")
+    tab.shows(f"Version {name}")
+    assert time.endswith(offset)
+    assert parse_time_ms(time, 0) == version["time_ms"] // 1_000 * 1_000
 
 
 def test_binary_and_purged_values_are_described(tab: Tab, served: Served) -> None:

@@ -159,6 +159,20 @@ def test_the_command_to_leave_has_the_address_of_a_member_as_one_word(
     assert list(words) == ["kvgossip", "leave", "--url", f"http://{address}"]
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1:7700", "[::1]:7700", "localhost:7700"])
+def test_the_loopback_address_of_another_host_is_not_offered_for_use_here(
+    tab: Tab, served: Served, address: str
+) -> None:
+    tab.open(page(served, SCREENS["cluster"]))
+    tab.shows("n1")
+    (member,) = served.get("/v1/cluster/members").json()["members"]
+    member |= {"name": "web2", "is_self": False, "api": address, "peer": "web2:7701"}
+    tab.run(f"table = membersTable(); table.show([{json.dumps(member)}]); $('main').append(...table.parts)")
+    tab.shows("loopback only")
+    tab.click("web2")
+    tab.shows("run this on web2's own host")
+
+
 def test_an_edit_that_somebody_overtakes_writes_nothing_and_keeps_what_was_typed(
     tab: Tab, served: Served
 ) -> None:
