@@ -350,7 +350,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            each = [token_at(begun, change.key) for change in self.changes]\n",
         "            each = [end for change in self.changes]\n",
         "WatchersSeeAll",
-        first_seed=76,
+        first_seed=121,
     ),
     Mutant(
         "watch-not-told-what-others-had-deleted",
