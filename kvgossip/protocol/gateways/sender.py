@@ -127,7 +127,7 @@ class ZoneSender:
     def set_map(self, zone_map: ZoneMap, now_ms: int) -> None:
         previous, self._zones, self._map = self._zones, {}, zone_map
         for name, members in zone_map.far.items():
-            zone = self._zones[name] = previous.pop(name, None) or _Zone(
+            zone = self._zones[name] = previous.get(name) or _Zone(
                 name, Receivers(self._tuning, self._outbox), Route(self._tuning)
             )
             live = [member.address for member in members]
@@ -137,8 +137,9 @@ class ZoneSender:
                     self._requeue(zone, window, to)
                     self._flush_by(now_ms)
         self._zone_at = {address: zone for zone in self._zones.values() for address in zone.receivers.members}
-        for zone in previous.values():
-            self._abandon_relay(zone, zone.take_updates(), now_ms)
+        for name, zone in previous.items():
+            if name not in self._zones:
+                self._abandon_relay(zone, zone.take_updates(), now_ms)
         for zone in self._zones.values():
             zone.askers = [address for address in zone.askers if address in self._zone_at]
             self._watch_silence(zone, now_ms)
