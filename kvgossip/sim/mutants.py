@@ -501,6 +501,22 @@ MUTANTS: tuple[Mutant, ...] = (
         "WritesCrossOnce",
         first_seed=16,
     ),
+    Mutant(
+        "hub-does-not-relay",
+        "node/spreading.py",
+        "if isinstance(origin, RumorOrigin) and origin.relay_to:",
+        "if False:",
+        "HubConnectsBranches",
+        first_seed=34,
+    ),
+    Mutant(
+        "probe-helpers-chosen-only-at-random",
+        "protocol/members/probing.py",
+        "if helpers and len(helpers) < self._table.present_count - 2:",
+        "if False:",
+        "HubConnectsBranches",
+        first_seed=34,
+    ),
     # -- what one machine is told of another
     Mutant(
         "member-not-told-of-a-write-that-has-come",
