@@ -41,6 +41,7 @@ def test_a_thousand_small_fields_are_one_commit(served: Served, monkeypatch: pyt
     assert sizes == [1_000, 1_000]
 
 
+@pytest.mark.long
 def test_large_fields_are_replaced_in_bounded_commits(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -59,6 +60,7 @@ def test_a_full_disk_rejects_all_commits_of_a_patch(served: Served, monkeypatch:
     assert served.get(f"{path}?count").json() == {"count": len(LARGE)}
 
 
+@pytest.mark.long
 def test_an_error_after_the_first_commit_is_an_unknown_outcome(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -61,6 +61,7 @@ def test_a_stream_of_events_ends_with_the_reason(served: Served) -> None:
         assert b'event: end\ndata: {"kind": "end", "reason": "forbidden"}' in read_to_end(raw)
 
 
+@pytest.mark.long
 def test_a_listing_ends_with_the_right_that_is_missing(served: Served) -> None:
     fill(served)
     with begin(served, "read big/", "GET /v1/kv?values\r\nAccept: application/x-ndjson\r\n") as raw:
@@ -83,6 +84,7 @@ def test_a_backup_ends_before_its_end(served: Served) -> None:
     assert not said.endswith(LAST_CHUNK)
 
 
+@pytest.mark.long
 def test_a_client_that_does_not_read_is_cut_off(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "GRACE_S", 0.1)
     fill(served)

@@ -71,6 +71,7 @@ def test_every_path_that_takes_get_takes_head(served: Served) -> None:
     assert all((path, "HEAD") in methods for path, method in methods if method == "GET")
 
 
+@pytest.mark.long
 def test_the_document_is_served(served: Served) -> None:
     answer = served.get("/openapi.json")
     assert (answer.status, answer.headers["content-type"]) == (200, "application/json")

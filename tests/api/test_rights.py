@@ -100,6 +100,7 @@ def check_documented(method: str, path: str, answer: Answer, status: int) -> Non
     assert {*answer.headers} <= {name.lower() for name in documented} | OF_THE_CONNECTION
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(("method", "path", "security"), OPERATIONS, ids=lambda part: str(part)[:40])
 def test_without_the_right_every_path_is_refused_and_nothing_has_changed(
     served: Served, method: str, path: str, security: list[dict[str, list[str]]]

@@ -46,6 +46,7 @@ def test_a_prefix_delete_reads_few_large_values_at_a_time(served: Served, read_t
     assert max(read_together) <= 5
 
 
+@pytest.mark.long
 def test_renewals_of_large_values_wait_for_the_disk_and_are_not_refused() -> None:
     with serving(memory_node(tuning=Tuning(staged_bytes_max=1 << 20))) as served:
         for number in range(100):

@@ -56,6 +56,7 @@ def test_every_kind_of_output_reports_a_full_disk(url: str, words: str, unbuffer
     assert shell(f"kvgossip {words} >/dev/full", url, unbuffered=unbuffered) == DISK_FULL
 
 
+@pytest.mark.long
 def test_a_closed_stdout_fails_only_commands_that_write_to_it(url: str) -> None:
     assert shell("kvgossip get small >&-", url) == (1, "kvgossip: stdout: Bad file descriptor\n")
     assert shell("kvgossip list absent/ >&-", url)[0] == 0

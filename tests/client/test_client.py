@@ -191,6 +191,7 @@ def test_a_path_that_is_not_the_nodes_hides_no_value(connect, served):
         wrong.get("a")
 
 
+@pytest.mark.long
 def test_many_tasks_share_some_connections(served):
     most = 0
 

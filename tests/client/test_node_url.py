@@ -119,6 +119,7 @@ def test_a_text_without_a_secret_stays_as_it_is() -> None:
     assert without_secrets(text) == text
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
 def test_https_works_with_a_certificate_that_is_trusted_and_with_no_other(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path

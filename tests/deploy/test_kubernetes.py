@@ -112,6 +112,7 @@ def _claim(document: dict[str, Yaml]) -> dict[str, Yaml]:
     return mapping(at(document, "spec", "volumeClaimTemplates", 0, "spec"))
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.name)
 def test_the_schemas_refuse_a_mistake(mistake: Mistake) -> None:
     document = copy.deepcopy(statefulset())
@@ -305,6 +306,7 @@ def test_cert_manager_makes_the_same_secret_for_the_names_of_the_services() -> N
         assert name in read("docs/CONTAINERS.md") or "." not in name
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["cert-manager.yaml", "CONTAINERS.md"])
 def test_a_client_accepts_the_certificate_at_the_address_that_members_shows(source: str) -> None:
     if source == "CONTAINERS.md":

@@ -69,6 +69,7 @@ def test_systemd_understands_every_line(tmp_path: Path) -> None:
     assert UNIT.name not in answer.stderr, answer.stderr
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("line", "wrong"),
     [

@@ -28,6 +28,7 @@ RESULT = {
 ORIGIN = "`python -m bench x`, 2 runs, 2026-11-21, 2 cores of some, Linux 6.1, Python 3.11.7, load average 1."
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_a_page_shows_what_the_results_say(page: Path) -> None:
     text = page.read_text()

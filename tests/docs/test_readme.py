@@ -50,6 +50,7 @@ def test_the_readme_opens_with_the_setup_and_the_three_main_uses() -> None:
     assert tuple(re.findall(r"^## (.+)", PAGE, re.MULTILINE)[:3]) == MAIN_USES
 
 
+@pytest.mark.long
 @has_curl
 def test_curl_writes_at_one_node_and_reads_at_another(tmp_path: Path) -> None:
     with two_nodes(tmp_path) as (terminal, _):
@@ -91,6 +92,7 @@ def test_the_example_request_of_each_type_succeeds() -> None:
             assert served.call(*request.strip("`").split()).status in (200, 201), request
 
 
+@pytest.mark.long
 @has_curl
 def test_three_nodes_on_one_machine_work_line_by_line(tmp_path: Path) -> None:
     run_section(read("docs/RUNNING.md"), "Three nodes on one host", tmp_path, is_served=False)

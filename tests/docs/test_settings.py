@@ -80,6 +80,7 @@ def test_the_file_of_the_example_is_one_that_a_node_takes(tmp_path: Path) -> Non
     assert arguments.tuning["exchange_interval_ms"] == 5_000
 
 
+@pytest.mark.long
 def test_a_docstring_names_only_settings_and_limits_that_exist() -> None:
     texts = [found.text for owner in ("Tuning", None) for found in documented(config, owner)]
     named = {name for text in texts for name in re.findall(r"`(\w+_\w+)`", text)}

@@ -78,6 +78,7 @@ def test_every_truncation_is_refused() -> None:
             decode_context(SECRET, KEY, CONTEXT[:length])
 
 
+@pytest.mark.long
 @LAWS
 @given(st.text(max_size=80) | st.binary(max_size=80).map(lambda raw: urlsafe_b64encode(raw).decode()))
 def test_no_text_but_ours_is_taken(text: str) -> None:

@@ -50,6 +50,7 @@ def test_a_record_comes_back_as_it_was(record):
     assert decode_record(ROW_KEY, encode_record(record)) == record
 
 
+@pytest.mark.long
 def test_any_bytes_decode_or_raise_an_encoding_error():
     rng, data = Random(1), encode_record(RECORD)
     for _ in range(20_000):
@@ -91,6 +92,7 @@ def ancestors(records, version):
     return {parents[0].id, *ancestors(records, parents[0].id)} if parents else set()
 
 
+@pytest.mark.long
 def test_with_all_records_exactly_the_overwritten_leaves_have_lost():
     rng, lost_count = Random(2), 0
     for _ in range(2_000):
@@ -101,6 +103,7 @@ def test_with_all_records_exactly_the_overwritten_leaves_have_lost():
     assert lost_count > 1_000
 
 
+@pytest.mark.long
 def test_with_records_missing_or_late_no_ancestor_of_any_record_is_reported_as_lost():
     rng = Random(3)
     for _ in range(5_000):
@@ -115,6 +118,7 @@ def test_with_records_missing_or_late_no_ancestor_of_any_record_is_reported_as_l
             assert not any(loser in ancestors(records, version) for version in some)
 
 
+@pytest.mark.long
 def test_the_state_at_a_time_is_the_merge_of_the_writes_until_then_or_else_in_doubt():
     rng, doubt_count = Random(4), 0
     for _ in range(5_000):

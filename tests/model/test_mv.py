@@ -252,6 +252,7 @@ class World:
         assert len(owners) == len(set(owners))
 
 
+@pytest.mark.long
 @settings(LAWS, max_examples=examples(600))
 @given(st.data())
 def test_no_value_goes_unseen_and_no_client_makes_siblings_with_itself(data: st.DataObject) -> None:

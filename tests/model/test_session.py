@@ -25,6 +25,7 @@ def session_with(dots, frontier=FIRST):
     return Session().with_dots(dots, NodeClock().with_dots(dots), frontier)
 
 
+@pytest.mark.long
 @given(some_dots, some_dots, some_dots, st.booleans())
 def test_only_a_node_that_holds_what_was_shown_holds_the_session(shown, beyond, agreed, is_new):
     """Also if the frontier covers some of it, and if it had to be folded."""
@@ -60,6 +61,7 @@ def test_a_session_has_at_most_2_kib():
     assert 1_500 < len(encode_session(SECRET, session_with(many), FIRST)) <= 2_048
 
 
+@pytest.mark.long
 def test_a_busy_session_forgets_nothing_and_stays_short():
     """A client reads every other write of a node that restarts now and then."""
     starts = [first_counter(0, 1_800_000_000_000 + number * 60_000) for number in range(1, 6)]
@@ -73,6 +75,7 @@ def test_a_busy_session_forgets_nothing_and_stays_short():
     assert len(encode_session(SECRET, session, FIRST)) < 400
 
 
+@pytest.mark.long
 def test_a_client_that_is_shown_very_much_at_once_forgets_nothing():
     clock = NodeClock({ReplicaId(1): ((1, 100_000),)})
     shown = [Dot(ReplicaId(1), counter) for counter in range(1, 100_000, 7)]

@@ -30,6 +30,7 @@ def answer(hand: Hand, ticket: int) -> Copies:
     return found
 
 
+@pytest.mark.long
 def test_a_write_is_waited_for_until_enough_members_have_it_on_disk() -> None:
     hands = cluster(3)
     written = hands[0].write(kv("a"), b"1")

@@ -128,6 +128,7 @@ def test_a_first_copy_ends_with_equal_rows_and_clocks_although_its_clock_was_ful
     joiner.store.check_invariants()
 
 
+@pytest.mark.long
 def test_a_node_that_cannot_commit_does_not_keep_the_others_apart() -> None:
     hands = [Hand(f"n{i}", seeds=["n0"]) for i in range(3)]
     run(hands, 200)

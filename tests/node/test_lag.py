@@ -320,6 +320,7 @@ def test_a_peer_that_collects_its_garbage_later_causes_no_deficit() -> None:
     assert deficit.is_overdue(held=400, now_ms=PEAK_MS + 1)
 
 
+@pytest.mark.long
 def test_the_hash_sample_is_bounded_and_scales_to_many_entries() -> None:
     rng = Random(3)
     hashes = sorted(rng.randrange(HASH_MAX) for _ in range(100_000))

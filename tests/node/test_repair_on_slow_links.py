@@ -75,6 +75,7 @@ def test_at_1_mbit_each_entry_crosses_once_and_the_queue_stays_short(counts: tup
     assert broken_count(one, two) == 0
 
 
+@pytest.mark.long
 def test_a_new_write_passes_the_first_window_on_a_narrow_link() -> None:
     one, two = pair()
     fill(one, 3_000)
@@ -174,6 +175,7 @@ def test_the_backlog_of_a_partition_stays_within_the_limit() -> None:
     assert links.entries.total() == 2_000
 
 
+@pytest.mark.long
 def test_empty_nodes_that_copy_from_a_limited_one_share_its_limit() -> None:
     source = Hand("z", tuning=with_tuning(repair_bytes_per_s=50_000))
     fill(source, 1_000)
@@ -184,6 +186,7 @@ def test_empty_nodes_that_copy_from_a_limited_one_share_its_limit() -> None:
     links.run_until(lambda: are_equal(*hands), 30_000)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("zones", "is_limited"), [(("a", "a"), False), (("a", "b"), True), (("", "b"), True), (("", ""), True)]
 )

@@ -82,6 +82,7 @@ def test_an_earlier_release_is_offered_one_large_value_at_a_time(features: int, 
     assert sum(len(push.offers) for push in pushes) == offer_count
 
 
+@pytest.mark.long
 def test_a_transfer_that_fails_is_logged_and_resumes_where_it_stopped() -> None:
     one, two = hands = cluster()
     write(one, 1, bytes(1_000_000))

@@ -63,6 +63,7 @@ def take_down(hands: list[Hand]) -> None:
 # -- all have it
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("count", [2, 3, 5])
 def test_nobody_passes_on_what_all_have(count: int) -> None:
     hands = met(count)
@@ -119,6 +120,7 @@ def test_a_receiver_passes_a_write_on_to_a_member_that_its_writer_does_not_know_
     assert (three.bodies(kv("a")), counted([three], "entries_by_rumor")) == ([b"1"], [1])
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("pause_ms", [0, 2, 3, 30])
 def test_siblings_of_several_writers_reach_all_without_an_exchange(pause_ms: int) -> None:
     hands = met()

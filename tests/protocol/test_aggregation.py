@@ -118,6 +118,7 @@ def test_after_nodes_have_come_and_gone_in_an_epoch_the_next_one_is_right(seed: 
         assert aggregate.maximum == max(values)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_zones_that_talk_little_with_each_other_agree_all_the_same(seed: int) -> None:
     """At the default share of choices that fall on the other zone."""
@@ -161,6 +162,7 @@ def test_values_are_read_anew_by_each_epoch() -> None:
     assert max(a.age_ms for a in cluster.aggregates("keys")) <= 15_000
 
 
+@pytest.mark.long
 def test_between_epochs_nothing_is_sent_and_an_idle_node_of_five_sends_3500_bytes_a_minute() -> None:
     cluster = Cluster(loads(5, 1), seed=1)
     cluster.run_until(FIRST_MS + epoch_ms(5) + 2_000)
@@ -325,6 +327,7 @@ def test_a_member_that_begins_epochs_all_the_time_cannot_make_others_talk_all_th
     assert all(a.age_ms <= INTERVAL_MS + 2 * LATE_MS for a in cluster.aggregates("keys"))
 
 
+@pytest.mark.long
 def test_after_the_last_number_comes_the_first() -> None:
     """All nodes are new, and a liar has begun the last epoch at all of them."""
     cluster = Cluster(loads(20, 1), seed=1)

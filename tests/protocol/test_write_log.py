@@ -205,6 +205,7 @@ def test_a_log_that_is_closed_leaves_to_an_exchange_those_who_lack_some() -> Non
     assert (hand.timer(5_000), hand.log.next_deadline_ms()) == ([], None)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(8))
 def test_no_note_names_a_position_that_a_live_peer_has_not_answered_for(seed: int) -> None:
     rng, live = Random(seed), [A, B, C]

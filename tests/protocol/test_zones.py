@@ -13,6 +13,7 @@ NEAR = tuple(Address(f"near{i}:1") for i in range(8))
 FAR = tuple(Address(f"far{i}:1") for i in range(16))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("share", [0.0, 0.2, 1.0])
 def test_far_choices_are_their_share_whatever_the_sizes_of_the_zones(share: float) -> None:
     rng = Random(1)

@@ -93,6 +93,7 @@ def test_wait_counts_only_nodes_that_have_all_writes_of_the_connection(tmp_path)
         assert "--data-dir" in ports[2].connect()("waitaof 1 0 0")
 
 
+@pytest.mark.long
 def test_a_session_token_makes_another_node_wait():
     with cluster(2) as ports:
         one, other = (port.connect() for port in ports)
@@ -112,6 +113,7 @@ def test_a_cursor_continues_at_another_node():
         assert (last_cursor, len(first + rest), len({*first, *rest})) == (b"0", 200, 200)
 
 
+@pytest.mark.long
 def test_notifications_report_the_changes_of_another_node():
     with cluster(2) as ports:
         writer, subscriber = (port.connect() for port in ports)

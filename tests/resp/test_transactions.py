@@ -70,6 +70,7 @@ def test_a_failed_commit_fails_every_reply_that_depended_on_it(port, monkeypatch
     assert client.pipeline("mget k n", "set k w", "get k") == [[None, None], "OK", b"w"]
 
 
+@pytest.mark.long
 def test_a_long_command_that_fails_halfway_says_so(port, monkeypatch):
     def fail_second(keys):
         batches.append(keys)

@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import AsyncExitStack
 
+import pytest
+
 from kvgossip.runtime.loop import run
 from tests.runtime.nodes import Loopback, cluster
 from tests.runtime.peers import until
@@ -12,6 +14,7 @@ def states(node: Loopback) -> dict[str, str]:
     return {status.member.name: status.state for status in node.replica.members(node.now())}
 
 
+@pytest.mark.long
 def test_a_stopped_node_is_left_for_all_its_peers_at_once_and_its_news_is_there() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -2,10 +2,13 @@
 
 import gc
 
+import pytest
+
 from kvgossip.runtime.loop import LARGE_COMMIT_ROWS, freeze_what_started, pause_collections, run
 from tests.runtime.peers import until
 
 
+@pytest.mark.long
 def test_a_collection_walks_only_what_came_after_the_start() -> None:
     started: list[list[int]] = [[] for _ in range(10_000)]
     assert len(gc.get_objects()) > len(started)

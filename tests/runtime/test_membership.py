@@ -125,6 +125,7 @@ def test_a_node_of_another_cluster_is_no_member_and_both_sides_say_why() -> None
     run(main())
 
 
+@pytest.mark.long
 def test_one_directory_live_twice_is_told_by_the_copy_and_by_the_others(tmp_path: Path) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

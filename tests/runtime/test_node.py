@@ -40,6 +40,7 @@ def test_a_node_alone_takes_writes_and_shows_them() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_three_nodes_converge_by_rumor_and_after_a_cut_by_exchange() -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:

@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from kvgossip.runtime.read_cache import OVERHEAD_BYTES, RECENT_MAX, Cached, ReadCache
 from kvgossip.store.base import RowChange
 
@@ -24,6 +26,7 @@ def test_a_key_is_stored_on_its_second_miss_and_dropped_in_all_its_forms() -> No
     assert (cache.find(b"a"), cache.find(b"other a"), cache.size_bytes) == (None, None, 0)
 
 
+@pytest.mark.long
 def test_cold_keys_do_not_evict_hot_ones() -> None:
     rng, hot = Random(1), [b"hot %d" % number for number in range(100)]
     cache = ReadCache(3 * len(hot) * (OVERHEAD_BYTES + 120))

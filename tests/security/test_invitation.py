@@ -21,6 +21,7 @@ NOBODY = Use("0" * 32, at_s=1.0)
 ADDRESSES = st.lists(st.sampled_from(["n1:7701", "10.0.0.1:7701", "[fd78::1]:7701"]), min_size=1, max_size=8)
 
 
+@pytest.mark.long
 @given(st.binary(min_size=4, max_size=4), st.binary(min_size=16, max_size=16), ADDRESSES)
 def test_a_text_goes_there_and_back(id_: bytes, key: bytes, addresses: list[str]) -> None:
     invitation = Invitation(id_.hex(), key, tuple(addresses))
@@ -56,6 +57,7 @@ def test_no_text_for_programmers_has_the_key() -> None:
     assert repr(KEY) not in f"{invitation!r} {issued!r}"
 
 
+@pytest.mark.long
 @given(st.floats(0, 4e9), st.floats(1, 1e6), st.none() | st.text(max_size=5))
 def test_a_file_goes_there_and_back(made_s: float, lasts_s: float, node: str | None) -> None:
     issued = Issued.draw(made_s, lasts_s)

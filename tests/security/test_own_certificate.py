@@ -41,6 +41,7 @@ def test_each_certificate_is_another_one_and_its_hash_is_that_of_what_is_shown()
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_neither_the_certificate_nor_its_key_is_ever_written_to_a_file() -> None:
     """The process may not write a single byte to a file, also not to one in memory."""
     program = (

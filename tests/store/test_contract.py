@@ -179,6 +179,7 @@ def test_a_scan_of_places_goes_on_behind_any_row(store: Store, rows_max: int) ->
         assert store.scan_places(hash_, HASH_MAX, rows_max=rows_max, after=after) == places[count:][:rows_max]
 
 
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("held", [None, 0, 50, 99])
 @pytest.mark.parametrize("is_in_order", [True, False])
 def test_of_many_neighbours_those_have_a_mark_that_are_committed(
@@ -287,6 +288,7 @@ def test_a_batch_that_was_only_prepared_is_gone_after_a_crash(disk: Disk) -> Non
     assert after.tree.root == store.tree.root
 
 
+@pytest.mark.long
 def test_a_crash_after_every_commit_loses_nothing(disk: Disk) -> None:
     rng = Random(3)
     store, expected = disk.open(), {}

@@ -135,6 +135,7 @@ def test_rows_of_one_hash_fill_one_leaf(store: Store) -> None:
     store.tree.check_invariants()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
 def test_a_start_reads_the_tree_and_no_row(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     store = disk.open()
@@ -159,6 +160,7 @@ def test_a_start_reads_the_tree_and_no_row(disk: Disk, monkeypatch: pytest.Monke
     after.check_invariants()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_leaves")
 def test_a_commit_pays_for_its_own_rows_only() -> None:
     store = MemoryStore(SEED)

@@ -84,6 +84,7 @@ def test_decoding_is_total(raw: bytes) -> None:
     assert codec.decode(codec.encode(message)) == message
 
 
+@pytest.mark.sampled(5)
 @types
 @A_FEW
 @given(data=st.data())
@@ -94,6 +95,7 @@ def test_every_truncation_is_refused(message_type: type, data: st.DataObject) ->
         codec.decode(encoded[:cut])
 
 
+@pytest.mark.sampled(9)
 @types
 @A_FEW
 @given(data=st.data())
@@ -112,6 +114,7 @@ def test_fields_that_a_later_version_appends_to_a_record_are_ignored() -> None:
     assert carried == m.RumorPush(7, (m.Carried(KEY, b"data"),), ())
 
 
+@pytest.mark.sampled(8)
 @types
 @A_FEW
 @given(data=st.data())

@@ -202,6 +202,7 @@ def test_the_bytes_of_messages_stand_still(name: str) -> None:
     assert codec.encode(MESSAGES[name]).hex() == GOLDEN[name]
 
 
+@pytest.mark.sampled(19)
 @pytest.mark.parametrize("name", MESSAGES)
 def test_golden_bytes_are_read(name: str) -> None:
     assert codec.decode(bytes.fromhex(GOLDEN[name])) == MESSAGES[name]

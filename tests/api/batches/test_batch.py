@@ -87,6 +87,7 @@ def test_siblings_and_contexts_work_as_they_do_alone(served: Served) -> None:
     assert gone["context"] == deleted["context"]
 
 
+@pytest.mark.long
 def test_a_get_sees_the_writes_before_it_and_none_behind_it(served: Served) -> None:
     documents: list[object] = []
     for number in range(200):

@@ -111,6 +111,7 @@ def test_increments_beyond_the_tracked_keys_are_refused_and_other_lines_go_on(
     assert served.call("GET", f"/v1/kv/{key}/3").status == 404
 
 
+@pytest.mark.long
 def test_the_openapi_document_names_the_header(served: Served) -> None:
     document = json.loads(served.call("GET", "/openapi.json").body)
     assert "Idempotency-Key" in json.dumps(document["paths"]["/v1/batch"]["post"]["parameters"])

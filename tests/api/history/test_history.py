@@ -289,6 +289,7 @@ def test_writes_on_the_redis_port_are_recorded():
         assert [one.get("value") for one in versions(port.http, "kv/a")] == [None, "2", None, "2x", "2", "1"]
 
 
+@pytest.mark.long
 def test_a_revert_first_fetches_what_a_reachable_member_has(monkeypatch):
     with serving(memory_node("n1", tuning=QUICK)) as one, joined(one) as two:
         one.put("/v1/history/kv?prefix=&keep=1h", b"")

@@ -91,6 +91,7 @@ def test_an_account_that_is_known_costs_little(tmp_path: Path, method: str, secr
     assert calls <= calls_max + ACCOUNT_CALLS_MAX
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", OTHERS)
 def test_a_condition_a_session_or_an_mv_key_costs_little(kind: str) -> None:
     request, header, more_max = OTHERS[kind]

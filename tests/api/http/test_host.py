@@ -33,6 +33,7 @@ def test_names_and_addresses_are_hosts() -> None:
     assert [text for text in INVALID if is_host(text)] == []
 
 
+@pytest.mark.sampled(16)
 @pytest.mark.parametrize("request_line", [b"GET /v1/kv/a", b"PUT /v1/kv/host", b"GET /livez"])
 @pytest.mark.parametrize("host", INVALID)
 def test_an_invalid_host_is_400(served: Served, request_line: bytes, host: str) -> None:

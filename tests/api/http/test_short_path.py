@@ -79,6 +79,7 @@ def plain(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return taken
 
 
+@pytest.mark.long
 def test_both_paths_say_the_same_to_drawn_streams() -> None:
     counts = asyncio.run(compare(range(300)))
     assert counts["plain"] > counts["answers"] / 16, "the short path was hardly taken"
@@ -181,6 +182,7 @@ def test_a_shutdown_waits_for_a_put(disk: Disk, plain: list[str]) -> None:
     assert plain[-1] == "HTTP/1.1 201 Created"
 
 
+@pytest.mark.long
 def test_a_client_that_does_not_read_is_answered_no_further(
     monkeypatch: pytest.MonkeyPatch, plain: list[str]
 ) -> None:

@@ -12,6 +12,7 @@ from kvgossip.api.http.target import decode_name, split_target
 from tests.api.served import Served
 
 
+@pytest.mark.long
 @given(st.binary(), st.sampled_from(["", "/", "/%"]))
 def test_every_name_survives_percent_encoding(name: bytes, safe: str) -> None:
     safe = safe.replace("%", "")

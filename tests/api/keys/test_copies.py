@@ -27,6 +27,7 @@ def knows_all(served):
     return len([m for m in served.node.replica.members(served.node.now()) if m.state == "alive"]) == 3
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/mv/k"])
 @pytest.mark.parametrize("copies", ["2", "3", "majority", "all", "zone:far", "zone:"])
 def test_a_write_is_answered_when_enough_nodes_have_it(trio, path, copies):

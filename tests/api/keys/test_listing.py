@@ -61,6 +61,7 @@ def test_live_keys_are_listed_in_order_of_their_bytes(served: Served, kind: str)
     assert keys(served, kind, reverse="true") == in_order(NAMES)[::-1]
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("reverse", ["true", "false"])
 @pytest.mark.parametrize("limit", ["1", "2", "5", "11", "12", "1000"])

@@ -118,6 +118,7 @@ def test_too_many_siblings_are_409_until_a_reader_resolves_them(served: Served) 
     assert served.get("/v1/mv/many").body == b"all"
 
 
+@pytest.mark.long
 def test_a_delete_is_never_refused_for_what_stands_beside_it(served: Served) -> None:
     """Merges may leave more siblings than a write may add, and a delete of other values adds none."""
     seen = served.put("/v1/mv/full", b"seen").headers["kv-context"]
@@ -129,6 +130,7 @@ def test_a_delete_is_never_refused_for_what_stands_beside_it(served: Served) -> 
     assert len(siblings_of(served.get("/v1/mv/full"))) == SIBLINGS_MAX
 
 
+@pytest.mark.long
 def test_a_too_large_entry_is_413_until_a_reader_resolves_it(served: Served) -> None:
     for number in range(3):
         assert served.put("/v1/mv/large", bytes([number]) * VALUE_BYTES_MAX).status in (201, 204)

@@ -96,6 +96,7 @@ def test_a_key_without_a_value_is_404_whatever_is_demanded(served: Served, kind:
         served.call("DELETE", target)
 
 
+@pytest.mark.sampled(9)
 @pytest.mark.parametrize("header", ["If-Match", "If-None-Match"])
 @pytest.mark.parametrize(
     "tags", ["", "a", '"a', 'a"', '"a" "b"', '*, "a"', '"a", *', 'w/"a"', 'W/ "a"', ",", "W/*"]

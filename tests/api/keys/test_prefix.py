@@ -72,6 +72,7 @@ def test_a_page_with_values_ends_after_some_bytes_of_them(
     assert len(items(served, "/v1/kv?prefix=bytes/")) == 5
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("shown", ["", "&values", "&keys", "&keys&separator=1", "&reverse"])
 def test_a_stream_has_all_items_of_all_pages(

@@ -96,6 +96,7 @@ def test_a_cursor_of_another_account_shows_no_more(served: Served) -> None:
     assert ask(served, "read ä/", "GET", f"/v1/kv?{query}").json()["keys"] == expected(["ä/"], "", "", False)
 
 
+@pytest.mark.long
 def test_keys_that_may_not_be_read_cost_nothing(served: Served, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(served, "kv", [f"many/{number:04}" for number in range(2_000)])
     fill(served, "kv", ["many/0500/mine", "many/1500/mine"])

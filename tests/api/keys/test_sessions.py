@@ -305,6 +305,7 @@ def test_a_browser_whose_session_cannot_be_served_begins_a_new_one(served):
     assert cookie_of(anew) == session_of(anew) != session_of(lost)
 
 
+@pytest.mark.long
 def test_the_time_to_wait_is_kept_while_others_write(served):
     with serving(memory_node("alone")) as other:
         session = session_of(other.put("/v1/kv/a", b"1", Kv_Session="new"))

@@ -169,6 +169,7 @@ def test_a_client_that_waits_for_moments_begins_anew_when_a_write_is_lost(served
     assert names(found) == [("reset", None), ("put", "lost/a")]
 
 
+@pytest.mark.long
 def test_a_large_answer_to_a_client_that_waits_comes_in_pieces(served):
     for number in range(10):
         served.put(f"/v1/kv/large/{number}", b"v" * (1 << 20))

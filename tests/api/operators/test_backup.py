@@ -85,6 +85,7 @@ def _unchunked(answer: bytes) -> bytes:
     return b"".join(parts)
 
 
+@pytest.mark.long
 def test_a_client_that_goes_away_gives_the_snapshot_up() -> None:
     with serving(memory_node()) as served:
         fill(served)
@@ -93,6 +94,7 @@ def test_a_client_that_goes_away_gives_the_snapshot_up() -> None:
         assert not served.node._store._snapshots
 
 
+@pytest.mark.long
 def test_a_client_that_stops_reading_loses_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "ANSWER_TIMEOUT_S", 0.2)
     with serving(memory_node()) as served:
@@ -102,6 +104,7 @@ def test_a_client_that_stops_reading_loses_the_connection(monkeypatch: pytest.Mo
         raw.close()
 
 
+@pytest.mark.long
 def test_a_client_that_trickles_loses_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backup, "GRACE_S", 0.2)
     monkeypatch.setattr(backup, "BODY_BYTES_PER_S_MIN", 1 << 40)
@@ -126,6 +129,7 @@ def test_no_more_than_two_are_taken_at_a_time() -> None:
         assert served.get("/v1/backup").status == 200
 
 
+@pytest.mark.long
 def test_a_node_that_stops_says_so_in_the_backup() -> None:
     with serving(memory_node()) as served:
         fill(served)

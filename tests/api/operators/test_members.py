@@ -195,6 +195,7 @@ def test_samples_are_independent_and_of_all_peers(one: Served) -> None:
     assert any(first == second for first, second in pairwise(names)), "no round-robin"
 
 
+@pytest.mark.long
 def test_init_tells_whom_the_node_knew_when_it_started(one: Served) -> None:
     with joined(one):
         assert set(members_of(one, "/gossip/init")) == {"n1"}
@@ -274,6 +275,7 @@ def test_only_who_is_gone_can_be_forgotten_and_by_name_or_replica_id(one: Served
     assert one.call("POST", "/v1/cluster/forget/n2").problem == "unknown-member"
 
 
+@pytest.mark.long
 def test_of_two_members_with_one_name_the_one_that_is_gone_is_forgotten(one: Served) -> None:
     with joined(one, "same") as first:
         gone = members_of(first)["same"]["replica"]
@@ -308,6 +310,7 @@ def test_tags_that_are_not_allowed_are_400_and_change_nothing(one: Served, body:
     assert members_of(one)["n1"]["tags"] == {"kept": "yes"}
 
 
+@pytest.mark.long
 def test_bytes_between_zones_are_counted_and_those_within_are_not(one: Served) -> None:
     def crossed() -> bool:
         text = one.get("/metrics").body.decode()

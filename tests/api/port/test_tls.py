@@ -221,6 +221,7 @@ def test_an_idle_connection_is_closed_in_order(folder: Path, context: ssl.SSLCon
         assert sock.recv(100) == b""
 
 
+@pytest.mark.long
 def test_a_renewed_certificate_is_shown_to_new_clients_and_old_connections_go_on(
     folder: Path, context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -175,6 +175,7 @@ def test_a_replaced_member_is_shown_as_an_earlier_instance(one: Served, capfd: C
     assert "1 of 1 alive (an earlier instance of n1 is still listed)" in out
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("output", ["plain", "json", "table"])
 def test_events_come_a_line_each_until_the_node_stops(output: str) -> None:
     with (
@@ -199,6 +200,7 @@ def test_events_come_a_line_each_until_the_node_stops(output: str) -> None:
         assert re.match(r"\d\d:\d\d:\d\d  leave    n2  127\.0\.0\.1:\d+  [0-9a-f]{16}  ", line)
 
 
+@pytest.mark.long
 def test_events_end_with_the_right_to_see_them() -> None:
     with serving(memory_node()) as served, command("events", "--url", url_of(served)) as events:
         until(lambda: bool(served.node.member_feed._listeners))

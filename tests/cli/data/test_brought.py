@@ -178,6 +178,7 @@ def test_it_is_read_as_people_save_it(served: Served, take: Take, what: str, how
     assert held(served) == keys
 
 
+@pytest.mark.long
 def test_what_kvgossip_prints_comes_back_whole(served: Served, take: Take, capfd: Captured) -> None:
     """With types, expiries, siblings and bytes that are no text."""
     fill(served)

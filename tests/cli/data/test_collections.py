@@ -109,6 +109,7 @@ def test_commands_for_sets_and_maps(served, capfd, argv, printed) -> None:
     assert capfd.readouterr().out == printed
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("argv", "document"),
     [

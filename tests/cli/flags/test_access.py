@@ -307,6 +307,7 @@ def secured(certificates: Path) -> Iterator[Served]:
         yield served
 
 
+@pytest.mark.long
 def test_commands_beside_a_node_need_only_its_own_settings(
     secured: Served, certificates: Path, monkeypatch: pytest.MonkeyPatch, capfd: Captured
 ) -> None:

@@ -100,6 +100,7 @@ def test_tuning_is_a_table_of_the_file_and_variables_of_serve(
     assert shown["rumor_k"] == f"5  # file {file}"
 
 
+@pytest.mark.long
 def test_a_tunable_with_a_flag_has_the_names_of_the_others_too(
     capfd: Captured, write: Write, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -282,6 +283,7 @@ def test_a_variable_from_a_file_with_windows_line_ends_is_that_of_the_clean_file
     assert shown["zone"] == '""'
 
 
+@pytest.mark.long
 def test_a_tilde_is_the_home_directory_wherever_a_path_comes_from(
     capfd: Captured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -404,6 +406,7 @@ def test_several_urls_may_be_an_array_and_no_message_has_their_password(
     assert "secret" not in refusal(capfd, "get", "--config", write('url = ["http://ops:secret@b", 1]\n'))
 
 
+@pytest.mark.long
 def test_the_repair_bandwidth_takes_a_unit_as_a_flag_a_variable_and_a_key(
     capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

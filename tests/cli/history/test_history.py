@@ -213,6 +213,7 @@ def test_a_shortened_retention_period_is_reported_with_the_old_one(kv: Client, r
     assert "from 2h to 1m" in run("history", "--keep", "1m", "--prefix", "c/longer/")[2]
 
 
+@pytest.mark.long
 def test_a_purge_of_an_unknown_name_warns_first(kv: Client) -> None:
     code, shown = on_terminal("history", "--purge", "c/pasword")
     assert (code, b"no versions of c/pasword" in shown.splitlines()[0]) == (ExitCode.OK, True)

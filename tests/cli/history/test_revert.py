@@ -137,6 +137,7 @@ def test_a_confirmed_revert_goes_to_the_time_of_its_preview(
     assert (code, "would restore 1 key" in err, kv.get("c/a")) == (ExitCode.OK, True, "old")
 
 
+@pytest.mark.long
 def test_a_terminal_is_asked_first(kv: Client) -> None:
     to = moment().isoformat()
     kv.set("c/a", 1)

@@ -125,6 +125,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.sampled(8)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_watch_that_has_worked_resumes_after_any_fault(capsys: Captured, fault: str) -> None:
     with scripted(stream(present("1"), END), *[FAULTS[fault]] * 3, stream(put("2"))) as node:

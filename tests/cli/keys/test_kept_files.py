@@ -33,6 +33,7 @@ def test_a_name_is_one_file_in_the_folder(rest, name):
     assert len(found) <= 217
 
 
+@pytest.mark.long
 @given(st.text(max_size=300), st.text(max_size=300))
 def test_two_keys_have_two_files(one, other):
     assert (file_name(one) == file_name(other)) == (one == other)

@@ -159,6 +159,7 @@ def test_siblings_are_not_copied_as_one_value(run: Run, capfd: Captured, tmp_pat
     assert "the key has 2 siblings" in capfd.readouterr().err
 
 
+@pytest.mark.long
 def test_a_person_who_gives_no_file_is_told_how_to_end_the_value(run: Run, served: Served) -> None:
     code, shown = on_terminal("put", "set/typed", typed="hello\n\x04")
     assert code == ExitCode.OK

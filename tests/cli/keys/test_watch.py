@@ -76,6 +76,7 @@ def test_one_key_is_followed_alone_and_its_file_has_its_name(served, tmp_path):
         assert sorted(path.name for path in (tmp_path / "files").iterdir()) == [".kvgossip-watch", "app.conf"]
 
 
+@pytest.mark.long
 def test_without_a_folder_a_command_gets_the_keys_as_json(served, tmp_path):
     log = tmp_path / "log"
     served.put("/v1/kv/json/a", b"$(touch x); '\"")

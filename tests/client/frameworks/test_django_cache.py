@@ -179,6 +179,7 @@ def test_an_outage_is_an_error_or_by_option_a_miss(configure, dead_url, caplog):
     assert caplog.text.count("the cache is unavailable") == 1
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("method", "call", "result"),
     [

@@ -125,6 +125,7 @@ def test_saving_an_unchanged_session_renews_it_without_overwriting_it(cookie, st
     assert read(cookie) == {"user": "ada", "page": 2}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("expiry", [-1, timedelta(days=-1), timedelta(0)])
 def test_an_expiry_in_the_past_ends_the_session(cookie, expiry):
     for session in (SessionStore(cookie), SessionStore()):

@@ -105,6 +105,7 @@ def test_an_expired_value_loses_its_bytes_also_while_a_member_is_away() -> None:
     assert is_gone(away, kv("a"))
 
 
+@pytest.mark.long
 @EACH_KIND
 def test_nodes_forget_together(key: Key) -> None:
     hands = three()
@@ -116,6 +117,7 @@ def test_nodes_forget_together(key: Key) -> None:
     assert len(roots(hands)) == 1
 
 
+@pytest.mark.long
 def test_two_members_without_a_link_do_not_stop_it() -> None:
     """The one that leads cannot ask all others. The next one can."""
     hands = three()
@@ -313,6 +315,7 @@ def test_a_row_that_cannot_be_read_keeps_no_exchange_waiting() -> None:
     assert two.replica.status().entry_count == 100
 
 
+@pytest.mark.long
 def test_a_write_after_the_delete_was_forgotten_wins_although_its_clock_is_slow() -> None:
     one, two, _ = hands = three()
     one.write(kv("a"), b"1")
@@ -397,6 +400,7 @@ def test_what_release_0_1_0_has_stored_is_forgotten_too() -> None:
     new.store.check_invariants()
 
 
+@pytest.mark.long
 def test_a_member_whose_disk_takes_nothing_is_named() -> None:
     hands = three()
     bad = hands[1]

@@ -75,6 +75,7 @@ def test_a_restored_node_serves_once_it_has_the_deletes_and_the_others_keep_thei
     assert not three.crashed(start=4).replica.is_catching_up
 
 
+@pytest.mark.long
 def test_if_all_nodes_were_lost_a_restored_one_serves_when_the_others_have_been_given_up() -> None:
     one, two = Hand("n1"), Hand("n2", seeds=("n1",), start=2)
     run([one, two], 3_000)
@@ -148,6 +149,7 @@ def copies_half(one: Hand, two: Hand) -> None:
     assert not is_ready(two)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_seeds", [True, False], ids=["it has seeds", "it is a seed itself"])
 def test_an_empty_node_serves_only_when_it_has_all_that_the_others_hold(has_seeds: bool) -> None:
     one = filled()
@@ -191,6 +193,7 @@ def test_a_first_write_while_nodes_still_meet_keeps_none_of_them_from_serving(ro
     run_until(lambda: all(map(is_whole, hands)), hands, 3_000)
 
 
+@pytest.mark.long
 def test_a_node_whose_seeds_do_not_answer_serves_alone_and_does_not_pass_for_whole() -> None:
     two = Hand("n2", seeds=("n1",), start=2)
     run_until(lambda: is_ready(two), [two], 1_500)
@@ -233,6 +236,7 @@ def test_two_nodes_that_wrote_before_they_met_become_one_and_the_elder_never_sto
     assert len(roots([one, two])) == 1
 
 
+@pytest.mark.long
 def test_a_restart_in_the_middle_of_the_copy_waits_again() -> None:
     one, two = filled(), Hand("n2", seeds=("n1",), start=3, tuning=SLOW)
     copies_half(one, two)

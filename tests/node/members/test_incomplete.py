@@ -34,6 +34,7 @@ def test_empty_nodes_wait_for_a_pending_seed_until_it_fails_or_times_out(is_refu
     assert all(is_ready(hand) and not hand.replica.is_incomplete for hand in new)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_settled", [False, True], ids=["by seeds", "by join"])
 def test_every_node_of_a_site_that_took_a_write_copies_and_the_old_site_does_not(is_settled: bool) -> None:
     """A settled site outranks the old one, which has a single node."""
@@ -82,6 +83,7 @@ def test_declaring_a_copy_complete_is_durable_and_completes_its_peers() -> None:
     run_until(lambda: not other.replica.is_incomplete, [again, other], 20_000)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("has_token", [True, False])
 def test_a_watch_is_reset_only_from_a_complete_copy(has_token: bool) -> None:
     old, new = without_source()

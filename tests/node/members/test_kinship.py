@@ -51,6 +51,7 @@ def test_a_stranger_at_a_known_address_is_no_longer_taken_for_the_member_that_wa
     assert one.replica._peers.acquaintances.replica_at(two.address) is None
 
 
+@pytest.mark.long
 def test_the_elder_identity_reaches_all_of_the_younger_cluster() -> None:
     elder = [Hand("a1"), Hand("a2", seeds=("a1",), start=2)]
     younger = [Hand(f"b{i}", seeds=("b1",), start=10 + i, wall_ms=WALL_MS + 9_000) for i in (1, 2, 3)]
@@ -79,6 +80,7 @@ def test_both_sides_are_told_once_when_two_clusters_with_data_become_one() -> No
         assert told == ["clusters-joined"]
 
 
+@pytest.mark.long
 def test_empty_nodes_with_each_other_as_seeds_find_together_whenever_the_line_allows_it() -> None:
     hands = [Hand(f"n{i}", seeds=("n1", "n2"), start=i) for i in (1, 2, 3, 4)]
     halves = ({"n1:1", "n3:1"}, {"n2:1", "n4:1"})

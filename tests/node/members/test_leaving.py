@@ -99,6 +99,7 @@ def test_two_nodes_that_leave_wait_for_the_one_that_stays_while_it_pauses() -> N
     assert one.store.tree.root.row_count == 20
 
 
+@pytest.mark.long
 def test_writes_that_were_taken_over_from_a_node_that_left_are_handed_on_or_counted() -> None:
     one, two, three = trio()
     one.write(kv("old"), b"v")

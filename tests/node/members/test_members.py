@@ -215,6 +215,7 @@ def test_who_is_down_for_long_is_forgotten_and_later_not_even_that_is_remembered
     assert gone not in table_of(one.crashed(start=9)).peers
 
 
+@pytest.mark.long
 def test_a_minority_forgets_nobody_unless_an_operator_insists() -> None:
     """It may be this side that is gone."""
     one, two, *_ = hands = cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
@@ -225,6 +226,7 @@ def test_a_minority_forgets_nobody_unless_an_operator_insists() -> None:
     assert one.replica.forget(table_of(hands[2]).me.replica, one.now)
 
 
+@pytest.mark.long
 def test_members_that_left_do_not_count_against_the_majority() -> None:
     one, two, *others = hands = cluster(5, with_tuning(forget_after_ms=2 * DAY_MS))
     for hand in others[:2]:
@@ -237,6 +239,7 @@ def test_members_that_left_do_not_count_against_the_majority() -> None:
     assert states(one) == states(two) == {"n1": "alive", "n2": "alive"}
 
 
+@pytest.mark.long
 def test_a_new_node_learns_how_long_a_member_has_been_gone() -> None:
     tuning = with_tuning(forget_after_ms=3 * DAY_MS)
     one, two, _ = cluster(3, tuning)

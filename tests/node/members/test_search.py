@@ -73,6 +73,7 @@ def test_new_nodes_with_the_same_seeds_in_two_clusters_do_not_connect_them() -> 
         assert holds(ours[0], "b1") == holds(theirs[0], "a1") == [False]
 
 
+@pytest.mark.long
 def test_new_nodes_that_know_each_other_do_not_connect_two_clusters_that_they_find_at_once() -> None:
     new = [Hand(name, seeds=("a1", "b1", "f", "g"), start=20) for name in "fg"]
     run(new, 2_500)
@@ -87,6 +88,7 @@ def test_new_nodes_that_know_each_other_do_not_connect_two_clusters_that_they_fi
     assert holds(ours, "b1") == holds(theirs, "a1") == [False]
 
 
+@pytest.mark.long
 def test_a_seed_of_a_member_joins_no_cluster_that_holds_data() -> None:
     ours, theirs = cluster("a1", "a2", start=1), cluster("b1", "b2", start=10, wall_ms=LATER_MS)
     for hand in ours:
@@ -109,6 +111,7 @@ def test_a_node_that_was_alone_joins_by_its_seeds_with_its_data() -> None:
     assert holds(alone, "a1", "b1") == [True, True]
 
 
+@pytest.mark.long
 def test_the_halves_of_a_first_run_find_together_with_what_clients_have_written() -> None:
     names = ("n1", "n2", "n3", "n4")
     hands = [Hand(name, seeds=[s for s in names if s != name], start=i) for i, name in enumerate(names, 1)]
@@ -133,6 +136,7 @@ def test_a_member_whose_disk_was_replaced_is_taken_in_with_what_it_was_written_m
     assert holds(new, "n1", "early") == [True, True]
 
 
+@pytest.mark.long
 def test_another_store_at_the_address_of_a_seed_stays_apart() -> None:
     hands = cluster("n1", "n2", "n3", start=1)
     other = Hand("n1", start=20, wall_ms=LATER_MS, node="shop")
@@ -151,6 +155,7 @@ def from_backup(hand: Hand, name: str, *seeds: str, start: int) -> Hand:
     return Hand(name, seeds=seeds, store=store, start=start, wall_ms=LATER_MS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_empty", [False, True])
 def test_a_backup_of_one_cluster_does_not_bring_it_to_its_seeds(is_empty: bool) -> None:
     ours = cluster("a1", "a2", start=1)

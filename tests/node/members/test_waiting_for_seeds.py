@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+import pytest
+
 from kvgossip.node.members.catching_up import LOOK_MS
 from tests.node.hand import Hand, kv, run
 from tests.node.members.test_catching_up import KEYS, filled, is_ready, run_until
@@ -17,6 +19,7 @@ def logged(hand: Hand) -> list[str]:
     return [event.name for event in hand.events if "seeds" in event.name]
 
 
+@pytest.mark.long
 def test_an_empty_node_waits_out_stale_addresses_and_then_copies() -> None:
     two = waiting(2, ["stale"])
     run([two], 30_000)
@@ -42,6 +45,7 @@ def test_it_serves_with_a_warning_when_the_time_is_up_and_does_not_wait_again_on
     assert is_ready(again)
 
 
+@pytest.mark.long
 def test_nodes_that_start_together_answer_each_other_and_do_not_wait() -> None:
     hands = [waiting(number, [f"n{n}" for n in range(1, 8)]) for number in range(1, 8)]
     run_until(lambda: all(map(is_ready, hands)), hands, 2 * LOOK_MS)

@@ -193,6 +193,7 @@ def test_a_node_that_has_seen_less_waits_and_then_begins_anew():
     assert cut_off.anew == [watching.LACKING]
 
 
+@pytest.mark.long
 def test_who_missed_a_delete_that_was_forgotten_begins_anew():
     one, _, third = hands = three()
     one.write(kv("a"), b"1")
@@ -227,6 +228,7 @@ def test_a_value_that_expires_is_told_also_while_older_rows_get_their_dues(is_ol
     assert client.held == {"b": b"1"}
 
 
+@pytest.mark.long
 def test_a_value_that_expired_while_the_client_was_away_is_told():
     hand = quick()
     run([hand], 4_000)

@@ -110,6 +110,7 @@ def test_who_hears_of_its_own_dots_from_elsewhere_takes_a_new_id() -> None:
 # -- the proof
 
 
+@pytest.mark.long
 def test_a_restart_goes_on_with_its_id_once_all_members_have_answered() -> None:
     one, two, three = Hand("n1"), Hand("n2", seeds=["n1"]), Hand("n3", seeds=["n1"])
     run([one, two, three], 2_000)

@@ -216,6 +216,7 @@ def test_tombstones_are_collected_in_all_zones() -> None:
     sites.wait(lambda: not sites.holders(kv("k")), 30_000)
 
 
+@pytest.mark.long
 def test_a_node_that_reaches_neither_its_gateway_nor_another_zone_does_not_retry_in_a_tight_loop() -> None:
     """Each failure used to start the next attempt at once, as fast as connections were refused."""
     sites = Sites("a1 a2 b1", tuning=with_tuning(exchange_interval_ms=1_000, suspicion_mult=60))

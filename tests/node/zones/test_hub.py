@@ -48,6 +48,7 @@ def downgrade(sites: Sites, name: str) -> None:
     sites.run(5_000)
 
 
+@pytest.mark.sampled(1)
 @both_origins
 @pytest.mark.parametrize(
     "layout", [SMALL, SEVERAL_NODES, TWO_HUBS, pytest.param(MANY, marks=pytest.mark.long)]
@@ -64,6 +65,7 @@ def test_every_write_arrives_promptly_and_once_per_zone(layout: tuple[str, str],
     assert not sites.chunk_bytes.total()
 
 
+@pytest.mark.long
 def test_a_burst_and_a_large_value_cross_each_link_once() -> None:
     sites = without_repair(star(*SMALL))
     sites.write("a1", ["first"])
@@ -74,6 +76,7 @@ def test_a_burst_and_a_large_value_cross_each_link_once() -> None:
     assert [(sites.entries[zone], sites.chunk_bytes[zone] // 100_000) for zone in "hbc"] == [(601, 1)] * 3
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("delay_ms", [1, 75, 300])
 def test_a_full_mesh_relays_nothing(delay_ms: int) -> None:
     sites = without_repair(Sites("a1 b1 c1", tuning=NO_PERIODIC_ROUNDS, delay_ms=delay_ms))
@@ -92,6 +95,7 @@ def test_the_direct_link_is_used_again_when_it_returns() -> None:
     replicate(sites, "a1", 100)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("layout", "failed"), [(SEVERAL_NODES, "h1"), (TWO_HUBS, "h1"), (TWO_HUBS, "i1")])
 def test_another_hub_node_takes_over(layout: tuple[str, str], failed: str) -> None:
     sites = without_repair(star(*layout))
@@ -101,6 +105,7 @@ def test_another_hub_node_takes_over(layout: tuple[str, str], failed: str) -> No
     replicate(sites, "a1", 50)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hub", ["h1", "i1"])
 def test_a_hub_that_loses_a_branch_is_replaced(hub: str) -> None:
     sites = star(*TWO_HUBS)
@@ -110,6 +115,7 @@ def test_a_hub_that_loses_a_branch_is_replaced(hub: str) -> None:
         replicate(sites, "a1", limit_ms)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("outage_ms", [5_000, long(60_000)])
 @pytest.mark.parametrize("branch", ["a1", "b1"])
 def test_relaying_resumes_after_an_outage(branch: str, outage_ms: int) -> None:
@@ -135,6 +141,7 @@ def test_a_hub_of_an_older_release_is_not_asked_to_relay() -> None:
     assert not sites.messages["RouteAsk"]
 
 
+@pytest.mark.sampled(1)
 @both_origins
 @pytest.mark.parametrize(
     ("hub", "branches"),

@@ -303,6 +303,7 @@ def test_those_that_broke_and_those_that_are_wanted_come_in_turns() -> None:
     assert hand.begun == [A, B, A, C]
 
 
+@pytest.mark.long
 def test_one_that_broke_is_tried_again_while_rumors_are_dropped_all_the_time() -> None:
     hand = Hand(A, B, C)
     hand.schedule.want(A, 0)

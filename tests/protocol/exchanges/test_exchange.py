@@ -74,6 +74,7 @@ def assert_honest(side: Side, written: Written) -> None:
 # -- cost --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_equal_stores_cost_two_messages_and_at_most_200_bytes() -> None:
     a, b = Side(1), Side(2)
     a.put_many(f"k{i}" for i in range(1_000))
@@ -201,6 +202,7 @@ def test_with_every_third_frame_lost_one_exchange_settles_all_the_same(seed: int
     assert_honest(b, written)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("seed", range(12))
 def test_half_of_all_frames_lost_is_a_matter_of_time_and_no_clock_lies(seed: int) -> None:
     rng = Random(seed)

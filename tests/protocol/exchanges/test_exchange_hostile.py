@@ -186,6 +186,7 @@ BAD_REQUESTS: list[tuple[m.ExchangeRequest, str]] = [
 ]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("request_", "match"), BAD_REQUESTS)
 def test_a_request_that_no_node_of_ours_sends_is_refused_unanswered(
     request_: m.ExchangeRequest, match: str
@@ -272,6 +273,7 @@ def test_a_give_of_poisonous_entries_refuses_those_alone() -> None:
     assert b.entry(kv("bad")) is None
 
 
+@pytest.mark.long
 def test_the_largest_clock_part_that_a_peer_can_send_is_taken_or_refused_in_bounded_time() -> None:
     a, b = pair(1)
     open_session(a, b)

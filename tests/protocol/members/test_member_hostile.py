@@ -80,6 +80,7 @@ def test_a_live_node_that_is_said_to_have_left_is_back_at_once(state: MemberStat
     lair.check()
 
 
+@pytest.mark.long
 def test_the_same_lie_again_and_again_is_refuted_again_and_again() -> None:
     lair = Lair()
     for incarnation in range(20):
@@ -235,6 +236,7 @@ def test_a_forged_record_of_a_live_node_that_moves_it_elsewhere_is_corrected() -
     lair.check()
 
 
+@pytest.mark.long
 def test_pings_on_behalf_of_a_liar_are_bounded() -> None:
     """A ping-req makes one ping, to a member; what comes faster than answers is dropped."""
     lair = Lair()

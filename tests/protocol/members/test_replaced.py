@@ -31,6 +31,7 @@ def replaced(name: str = "n3") -> list[Hand]:
     return [one, two, new]
 
 
+@pytest.mark.long
 def test_it_is_down_for_a_while_and_then_forgotten_by_all_without_coming_back() -> None:
     hands = replaced()
     run(hands, 0, WAIT_MS - 1_000)

@@ -82,6 +82,7 @@ def test_a_node_knows_that_it_has_seeds_before_any_is_resolved() -> None:
     assert Seeds(("nodes.example:7701",), Names(), lambda event: None).addresses() == ("nodes.example:7701",)
 
 
+@pytest.mark.long
 def test_names_without_an_answer_hold_up_no_other_seed(
     resolve: Resolve,
 ) -> None:
@@ -151,6 +152,7 @@ def test_a_name_that_the_start_has_looked_up_is_asked_by_its_address(resolve: Re
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.linux
 @pytest.mark.parametrize("stale", [None, long(["127.0.0.2"])], ids=["unresolved", "only itself"])
 def test_an_empty_node_that_waits_for_its_seeds_is_unready_until_dns_leads_to_the_data(

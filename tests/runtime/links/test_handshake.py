@@ -197,6 +197,7 @@ def test_one_flipped_bit_anywhere_opens_no_link_on_the_side_that_read_it(
     assert not (dialler.is_done and acceptor.is_done)
 
 
+@pytest.mark.long
 @given(frames=st.lists(st.binary(max_size=200), max_size=4), is_dialler=st.booleans())
 def test_garbage_opens_no_link_and_raises_nothing_else(frames: list[bytes], is_dialler: bool) -> None:
     handshake = Handshake(hello(1), KEY, is_dialler=is_dialler)

@@ -148,6 +148,7 @@ def test_without_a_secret_nothing_would_prove_a_certificate_so_there_is_none() -
     run(main())
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("kind", [Resetter, Breaker, Denier, Alerter, Stripper])
 @pytest.mark.parametrize("run", [run, asyncio.run])
 def test_whoever_breaks_tls_between_two_nodes_gets_no_link_and_both_say_why(

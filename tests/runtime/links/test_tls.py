@@ -67,6 +67,7 @@ def test_control_overtakes_bulk(tmp_path: Path, run: Callable[[Coroutine[None, N
     run(main())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("dialler", "acceptor", "is_encrypted"),
     [
@@ -322,6 +323,7 @@ def test_a_port_that_is_open_to_other_machines_is_a_loud_warning(host: str, is_t
     run(main())
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("run", [run, asyncio.run])
 @pytest.mark.parametrize("is_dialler_first", [False, True])
 def test_a_link_that_the_peer_has_closed_can_be_closed_and_queried(

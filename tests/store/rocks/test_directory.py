@@ -168,6 +168,7 @@ def test_a_fresh_volume_is_empty_whatever_its_file_system_keeps_there(tmp_path: 
     assert (tmp_path / name).exists()
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize("families", [(), ("x",), ("meta",), ("entries", "hashes", "meta")], ids=str)
 @pytest.mark.parametrize("has_rows", [True, False])
 @pytest.mark.parametrize("raw_mode", [True, False])
