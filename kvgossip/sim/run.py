@@ -32,7 +32,6 @@ from kvgossip.sim.checkers.clusters_stay_apart import ClustersStayApart
 from kvgossip.sim.checkers.convergence import Convergence
 from kvgossip.sim.checkers.copies_are_real import CopiesAreReal
 from kvgossip.sim.checkers.durable_before_seen import DurableBeforeSeen
-from kvgossip.sim.checkers.hub_connects_branches import HubConnectsBranches
 from kvgossip.sim.checkers.leaving_hands_over import LeavingHandsOver
 from kvgossip.sim.checkers.live_values_stay import LiveValuesStay
 from kvgossip.sim.checkers.monotonic_reads import MonotonicReads
@@ -49,6 +48,7 @@ from kvgossip.sim.checkers.writes_supersede import WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
 from kvgossip.sim.clients.accountants import Accountants
 from kvgossip.sim.clients.archivists import Archivists
+from kvgossip.sim.clients.hub_writes import HubConnectsBranches
 from kvgossip.sim.clients.steady_writes import write_steadily
 from kvgossip.sim.clients.visitors import Visitors
 from kvgossip.sim.clients.watchers import Watchers
