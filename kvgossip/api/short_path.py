@@ -20,6 +20,7 @@ several large values. They begin anew on the long path.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import TypeVar
@@ -49,7 +50,7 @@ from kvgossip.node.writing.changes import NO_CONDITION
 from kvgossip.runtime.turns import SLICE_S
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
-from kvgossip.service.errors import BUG_DETAIL
+from kvgossip.service.errors import BUG_DETAIL, OperationError
 from kvgossip.service.service import Service
 
 READ_TOGETHER_MAX = 32
@@ -182,8 +183,9 @@ class ShortPath:
         assert isinstance(outcome, Exception)  # a PUT always writes
         problem = problem_of(outcome)
         if problem.problem is Problem.PRECONDITION_FAILED:
-            detail = explain_failure(request, operations.read(caller, key))
-            problem = ProblemError(problem.problem, detail, headers=problem.headers)
+            with suppress(OperationError):  # an incomplete node does not report a missing key
+                detail = explain_failure(request, operations.read(caller, key))
+                problem = ProblemError(problem.problem, detail, headers=problem.headers)
         return problem.answer()
 
     def _end(self, asked: _Asked, show: Callable[[_Asked, T], Answer | None], outcome: T) -> None:

@@ -74,6 +74,7 @@ GROUPS = {
         "invite": "cluster.invite",
         "join": "cluster.join",
         "forget": "cluster.forget",
+        "declare-complete": "cluster.declare_complete",
         "retirement": "cluster.retirement",
     },
     "Single node": {

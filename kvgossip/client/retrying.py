@@ -86,6 +86,10 @@ def remove(client: Client, key: str) -> bool:
             # The tombstone also removes an earlier write that has not reached this node yet.
             client.delete(key, repeat=True)
             return False
+        except Unavailable as error:
+            if error.problem != "incomplete":
+                raise
+            client.delete(key, repeat=True)  # an incomplete node accepts an unconditional delete
         return True
 
     def retry() -> bool:

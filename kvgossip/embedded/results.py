@@ -22,7 +22,7 @@ _STATUSES = {
     422: "key-reused",
     429: "too-many-guesses",
     500: "internal-error",
-    503: "not-ready overloaded behind stale read-only disk-failed row-unreadable outcome-unknown",
+    503: "not-ready incomplete overloaded behind stale read-only disk-failed row-unreadable outcome-unknown",
     507: "disk-full",
 }
 STATUS = dict.fromkeys(Reason, 400) | {

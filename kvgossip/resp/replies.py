@@ -20,6 +20,7 @@ _CODES = {
     Reason.MISSING_RIGHT: "NOPERM this account lacks the permission:",
     Reason.NOT_READY: "LOADING",
     Reason.BEHIND: "LOADING",
+    Reason.INCOMPLETE: "TRYAGAIN",  # on LOADING, clients may resend a whole pipeline, including its writes
     Reason.READ_ONLY: "READONLY",
     Reason.DISK_FAILED: "READONLY",
     Reason.DISK_FULL: "OOM",

@@ -18,7 +18,7 @@ from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.secret import ClusterSecret
 from kvgossip.node.contract.effects import Event, Now
-from kvgossip.node.contract.results import Left
+from kvgossip.node.contract.results import Left, Refused
 from kvgossip.node.contract.status import Checked, MemberStatus
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.members.leaving import GRACE_MS, LEAVE_TIMEOUT_MS
@@ -199,6 +199,11 @@ class Node(ClientWrites):
         """Make the cluster of the node at ``address`` and this node's one, until the next start."""
         self._running().join(address)
         self._joining.note_asked(address)
+
+    async def declare_complete(self) -> Refused | None:
+        """Accept the local copy as complete. Return None once that is durable, or else the refusal."""
+        result = await replied(self._running().declare_complete)
+        return result if isinstance(result, Refused) else None
 
     def refresh(self) -> None:
         """Compare the data of this node with another one's soon, if that was not just done."""

@@ -130,6 +130,9 @@ class Settings:
     redis_flush: bool = False
     """Allows ``FLUSHDB`` and ``FLUSHALL``, which delete every string, hash and set that the account may
     write, on all nodes."""
+    serve_incomplete: bool = False
+    """Lets a node that lost its source while bootstrapping answer every request from its incomplete copy.
+    Keys that it has not copied then appear to be absent, so use this only for data such as a cache."""
 
     def __post_init__(self) -> None:
         _check_name("node", self.node, NODE_NAME_CHARS_MAX)

@@ -32,7 +32,16 @@ _NO_SESSION = Session()
 class Caller:
     """One request, or one connection. ``is_gone`` tells long operations that nobody waits for them."""
 
-    __slots__ = ("_is_gone", "_pending", "_resumed", "_session", "has_session", "node", "permit")
+    __slots__ = (
+        "_is_gone",
+        "_pending",
+        "_resumed",
+        "_session",
+        "allows_partial",
+        "has_session",
+        "node",
+        "permit",
+    )
 
     def __init__(
         self,
@@ -43,6 +52,8 @@ class Caller:
     ) -> None:
         self.node = node
         self.permit = permit
+        self.allows_partial = False
+        """True if the caller accepts results from an incomplete copy (``service/completeness.py``)."""
         self.has_session = session is not None
         self._resumed = session
         self._session = _NO_SESSION if session is None else session.session

@@ -48,6 +48,7 @@ class Reason(Enum):
     NO_VERSION_VALUE = "no-version-value"
     VERSION_EXPIRED = "version-expired"
     NOT_READY = "not-ready"
+    INCOMPLETE = "incomplete"
     OVERLOADED = "overloaded"
     BEHIND = "behind"
     STALE = "stale"

@@ -15,6 +15,7 @@ from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element, name_of, whol
 from kvgossip.node.reading.scan import STEP_ROWS, Scan, upper_bound
 from kvgossip.node.reading.view import RowSource
 from kvgossip.service.caller import Caller
+from kvgossip.service.completeness import check_complete
 
 
 class RawRow(NamedTuple):
@@ -44,6 +45,7 @@ class MergedScan:
             while not scan.rows and not scan.scan.is_done:
                 await asyncio.sleep(0)
                 self._caller.check()
+                check_complete(self._caller)
                 scan.read(self._caller.node.replica)
                 self.rows_read += len(scan.rows)
                 self.bytes_read += sum(len(row.data) for row in scan.rows)

@@ -18,8 +18,14 @@ from kvgossip.model.value import Value
 from kvgossip.node.contract.results import Outcomes, Refused, Result, Unneeded, Written
 from kvgossip.node.reading.scan import STEP_BYTES, STEP_ROWS
 from kvgossip.node.reading.view import View, read_view, read_views
-from kvgossip.node.writing.changes import Change, Condition, Write
+from kvgossip.node.writing.changes import NO_CONDITION, Change, Condition, Write
 from kvgossip.service.caller import Caller
+from kvgossip.service.completeness import (
+    can_report_absence,
+    check_complete,
+    find_write_error,
+    incomplete_error,
+)
 from kvgossip.service.errors import OperationError, Reason, partly_applied
 
 REPLACED_BYTES_MAX = 16 << 20
@@ -34,6 +40,8 @@ def read(caller: Caller, key: Key) -> View:
     if caller.permit.is_limited:
         caller.permit.demand_key(Act.READ, key)
     view = read_view(caller.node.replica, key, caller.wall_ms)
+    if view.value is None:
+        check_complete(caller)
     if caller.has_session:
         caller.note(view.dots())
     return view
@@ -42,10 +50,13 @@ def read(caller: Caller, key: Key) -> View:
 def read_many(callers: Sequence[Caller], keys: Sequence[Key]) -> Sequence[View | KvGossipError]:
     """Read one key for each caller, at half the cost of single reads. An error takes the place of its key."""
     views: list[View | KvGossipError] = [*read_views(callers[0].node.replica, keys, callers[0].wall_ms())]
+    is_incomplete = callers[0].node.replica.is_incomplete
     for index, caller in enumerate(callers):
         try:
             if caller.permit.is_limited:
                 caller.permit.demand_key(Act.READ, keys[index])
+            if is_incomplete and isinstance(view := views[index], View) and view.value is None:
+                check_complete(caller)
         except OperationError as error:
             views[index] = error
         if caller.has_session and isinstance(view := views[index], View):
@@ -66,6 +77,10 @@ def begin_put(
     if caller.permit.is_limited:
         caller.permit.demand_key(Act.WRITE, key)
         account = caller.permit.account_name
+    if condition is not NO_CONDITION and (
+        error := find_write_error(caller, Write(key, value, context, condition))
+    ):
+        raise error
     caller.node.begin_put(
         key, value, lambda result: reply(_finish(caller, key, result)), context, condition, account
     )
@@ -77,7 +92,22 @@ def begin_writes(caller: Caller, changes: Sequence[Change], reply: Callable[[lis
     Raises ``OperationError`` if a permission is missing. Then nothing is written.
     """
     changes = caller.permit.authorize(changes)
+    if can_report_absence(caller):
+        _submit(caller, changes, reply)
+        return
+    errors = [find_write_error(caller, change) for change in changes]
 
+    def merge(outcomes: list[Outcome]) -> None:
+        remaining = (incomplete_error() if isinstance(one, Unneeded) else one for one in outcomes)
+        reply([error or next(remaining) for error in errors])
+
+    if accepted := [change for change, error in zip(changes, errors, strict=True) if error is None]:
+        _submit(caller, accepted, merge)
+    else:
+        merge([])
+
+
+def _submit(caller: Caller, changes: Sequence[Change], reply: Callable[[list[Outcome]], None]) -> None:
     def finish(result: Result | KvGossipError) -> None:
         each = result.of_each if isinstance(result, Outcomes) else (result,) * len(changes)
         reply([_finish(caller, change.key, one) for change, one in zip(changes, each, strict=True)])
@@ -111,6 +141,10 @@ async def write_all(caller: Caller, writes: Sequence[Write]) -> list[Written | N
     refused = caller.node.replica.refusal_of_values()
     if refused is not None and any(write.value is not None for write in writes):
         raise error_of(caller, writes[0].key, refused)  # otherwise the removals alone would be stored
+    for one in () if can_report_absence(caller) else caller.permit.authorize(writes):
+        if error := find_write_error(caller, one):
+            raise error
+        await caller.node.streams.turns.take()
     for group in filter(None, groups):
         outcomes = await write_each(caller, group)
         results += [outcome if isinstance(outcome, Written) else None for outcome in outcomes]

@@ -18,6 +18,7 @@ from kvgossip.node.reading.range_delete import RangeDelete
 from kvgossip.node.reading.scan import Scan
 from kvgossip.node.reading.view import View, expiry_ms, find_end
 from kvgossip.service.caller import Caller
+from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied
 from kvgossip.service.operations import write_each
 
@@ -87,6 +88,7 @@ def steps(caller: Caller, scan: Scan) -> Iterator[list[View]]:
     """Yield the live keys of each step, which may be none. Raises ``KvGossipError``."""
     while not scan.is_done:
         caller.permit.check()
+        check_complete(caller)
         views, dots = scan.step(caller.node.replica, caller.wall_ms())
         caller.note(dots)
         yield views
@@ -113,6 +115,7 @@ async def count(caller: Caller, scan: Scan) -> int:
     total = 0
     while not scan.is_done:
         caller.check()
+        check_complete(caller)
         found, dots = scan.count_step(caller.node.replica, caller.wall_ms())
         caller.note(dots)
         total += found
@@ -143,6 +146,7 @@ async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
     Raises ``KvGossipError``, with the reason ``OUTCOME_UNKNOWN`` if a part was deleted.
     """
     caller.permit.demand_key(Act.WRITE, scan.prefix)
+    check_complete(caller)
     deletion, is_complete = RangeDelete(scan, caller.node.replica.clock), False
     is_collection = is_element(scan.prefix)
     try:
@@ -172,6 +176,7 @@ async def _delete(caller: Caller, deletion: RangeDelete) -> None:
     replica = caller.node.replica
     while not deletion.is_done:
         caller.check()
+        check_complete(caller)
         changes = deletion.plan(replica, caller.wall_ms())
         caller.note(deletion.seen)
         if changes:

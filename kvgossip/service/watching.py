@@ -16,6 +16,7 @@ from kvgossip.node.reading.view import View, find_end, view_of
 from kvgossip.node.watches.watch import UNKNOWN, ShownKey, Step, Target
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.service.caller import Caller, check_ready
+from kvgossip.service.completeness import can_report_absence, check_complete
 
 HEARTBEAT_S = 15.0
 """How long a watch is silent at most, which is less than the time-out of the usual proxies."""
@@ -55,7 +56,7 @@ def elements_target(caller: Caller, collection: Key, prefix: bytes) -> Target:
 class Watcher:
     """One watch, which must be closed. ``only_new`` leaves out the current keys, unless there is a token.
 
-    Raises ``OperationError`` if the node is not ready, and ``TokenError``.
+    Raises ``OperationError`` if the node is not ready or incomplete, and ``TokenError``.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class Watcher:
         node = caller.node
         check_ready(node)
         caller.permit.check()
+        check_complete(caller)
         self.token = token
         self.only_new = only_new and not (token or must_reset)
         self.is_present = False
@@ -94,12 +96,15 @@ class Watcher:
         self._caller.node.key_feed.unfollow(self._follower)
 
     async def next_events(self, timeout_s: float) -> list[Event] | None:
-        """Wait for the next step. None after the time-out, or at the end. Raises ``CorruptRowError``.
+        """Wait for the next step. None after the time-out, or at the end.
 
+        Raises ``CorruptRowError``, or ``OperationError`` if the node has become incomplete.
         The events have their own copy of each value, so they should be dropped before the next wait.
         """
         streams = self._caller.node.streams
         step = await self._follower.next(timeout_s, streams.admit)
+        if self.ended is None:
+            check_complete(self._caller)
         if step is not None:
             return self._events_of(step)
         await streams.turns.take()  # many watches may end at once
@@ -108,7 +113,7 @@ class Watcher:
     def heartbeat(self) -> Event:
         """Bring the token up to date if the client has seen everything, so that it does not grow old."""
         seen, node = self._follower.mark(), self._caller.node
-        if seen is not None:
+        if seen is not None and can_report_absence(self._caller):
             self.is_present = True
             self.token = encode_token(node.secret, seen, node.replica.frontier, node.replica.checkpoints)
         return Event("mark", self.token)

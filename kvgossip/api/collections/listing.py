@@ -40,6 +40,7 @@ async def get(caller: Caller, request: Request, whole: Key, query: Query) -> Res
 
 async def names(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
     """The names of the sets or maps that have an element, or as JSON Lines all their elements."""
+    caller.allows_partial = read_flag(query, "allow-partial")
     is_stream = json_lines.is_wanted(request)
     scan = (ranges.scan_keys if is_stream else ranges.scan_names)(caller, kind_of(prefix), name_of(prefix))
     ranges.resume(scan, query.get("cursor"))

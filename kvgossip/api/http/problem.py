@@ -66,6 +66,7 @@ class Problem(Enum):
     HEADERS_TOO_LARGE = (431, "The request headers are too large")
     INTERNAL_ERROR = (500, "Internal error")
     NOT_READY = (503, "The node is not ready")
+    INCOMPLETE = (503, "The node's data is incomplete")
     OVERLOADED = (503, "The node is overloaded")
     TOO_MANY_CONNECTIONS = (503, "The node has too many connections")
     TOO_MANY_LISTENERS = (503, "The node has too many event streams")
@@ -100,6 +101,7 @@ _CHALLENGES = ('Basic realm="kvgossip", charset="UTF-8"', 'Bearer realm="kvgossi
 _RETRIED = frozenset(
     {
         Problem.NOT_READY,
+        Problem.INCOMPLETE,
         Problem.OVERLOADED,
         Problem.TOO_MANY_CONNECTIONS,
         Problem.TOO_MANY_LISTENERS,

@@ -18,6 +18,7 @@ from kvgossip.node.reading.scan import Scan
 from kvgossip.node.reading.view import View
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller, check_ready
+from kvgossip.service.completeness import check_complete
 
 LINES_MEDIA = "application/x-ndjson"
 WRITE_BYTES = 64 << 10
@@ -31,6 +32,7 @@ def is_wanted(request: Request) -> bool:
 
 
 async def stream(caller: Caller, request: Request, scan: Scan, describe: Callable[[View], Json]) -> Response:
+    check_complete(caller)  # before the status is sent, so that clients fail over
     node, session, parts = caller.node, request.get(SESSION), _encode(caller, scan, describe)
     answer = Stream(node, 200, {"Content-Type": LINES_MEDIA, "Vary": "Accept"})
     held = bytearray()

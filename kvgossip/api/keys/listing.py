@@ -16,6 +16,7 @@ from kvgossip.service.caller import Caller
 PARAMETERS = (
     *("prefix", "start", "end", "limit", "reverse", "cursor", "keys", "values", "separator", "count"),
     *("watch", "wait", "token", "only-new"),
+    "allow-partial",
 )
 LIST_LIMIT_DEFAULT = 100
 LIST_LIMIT_MAX = 1_000
@@ -23,6 +24,7 @@ PAGE_HEADERS = {"Content-Type": "application/json", "Vary": "Accept"}
 
 
 async def get(caller: Caller, request: Request, prefix: Key, query: Query) -> Response:
+    caller.allows_partial = read_flag(query, "allow-partial")
     is_count, is_stream = read_flag(query, "count"), json_lines.is_wanted(request)
     if is_count:
         _refuse(query, ("limit", "separator"), "count")

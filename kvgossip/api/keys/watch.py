@@ -11,7 +11,7 @@ one JSON document, for clients that cannot read a stream.
 * ``put``, ``delete``, ``expire``, and for ``mv`` keys with several values ``conflict``: what a key holds now.
 * ``present``: the client holds what this node holds. ``mark``: the same, while nothing happens.
 * ``reset``: drop everything that came before, and why.
-* ``end``: the node stops, or the account lost the right to read this.
+* ``end``: the node stops or has become incomplete, or the account lost the right to read this.
 
 Each event has a token. A client that comes back sends the last one, to any node, as ``token`` or as
 ``Last-Event-ID``. It is then shown what it has not seen (``node/watches/watch.py``). What came since the last
@@ -46,6 +46,7 @@ from kvgossip.runtime.member_feed import EndReason
 from kvgossip.runtime.node import Node
 from kvgossip.service import watching
 from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError
 from kvgossip.service.watching import Event, Watcher
 
 PARAMETERS = ("watch", "wait", "token", "only-new", "keys")
@@ -218,7 +219,7 @@ async def _stream(request: Request, source: _Source) -> Response:
                 events.clear()  # or an idle watch would keep its last value
             elif watcher.ended is None:
                 await send([_Event.of({"event": "mark"}, watcher.heartbeat().token)])
-    except StoreError as error:
+    except (StoreError, OperationError) as error:
         problem = problem_of(error, what="a watch").document
         await send([_Event.of({"event": "end", "problem": problem}, watcher.token)])
     else:
@@ -236,7 +237,7 @@ async def _wait(request: Request, source: _Source, wait_s: float) -> Response:
         left_s = 0.0 if has_news else until_s - asyncio.get_running_loop().time()
         try:
             events = await source.next(max(left_s, 0.0))
-        except StoreError:
+        except (StoreError, OperationError):
             if not request.has_answer:
                 raise
             watcher.is_present = False  # the page ends here, and the next request meets the error

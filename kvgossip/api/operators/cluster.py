@@ -4,6 +4,7 @@ GET  members           every member that is not forgotten, as this node sees it
 GET  check             the roots of all members, and whether they are equal
 POST forget/{node}     make all nodes forget a member that is gone, by name or replica id
 POST join/{node}       make the cluster of another node and this one's one
+POST declare-complete  accept this node's incomplete copy as complete
 POST leave             this node leaves, as on SIGTERM
 PUT  tags              other tags for this node, until its next start
 """
@@ -111,6 +112,15 @@ async def join(node: Node, request: Request, address: str) -> Answer:
         raise ProblemError(Problem.BAD_PARAMETER, str(error)) from None
     node.join(endpoint.address)
     return json_answer({"joining": endpoint.address}, status=202)
+
+
+async def declare_complete(node: Node, request: Request) -> Answer:
+    """Accept the local copy as complete. A node that is still copying is not ready, and so refuses this."""
+    check_ready(node)
+    was_incomplete = node.replica.is_incomplete
+    if (refused := await node.declare_complete()) is not None:
+        raise ProblemError(Problem[refused.reason.name], refused.detail)
+    return json_answer({"node": node.settings.node, "was_incomplete": was_incomplete})
 
 
 async def leave(node: Node, request: Request, query: Query) -> Answer:

@@ -167,7 +167,7 @@ def _routes(kind: Kind, what: str, elements: str) -> tuple[Route, ...]:
                 "",
             ),
             problems=OF_LIST,
-            query=("prefix", "limit", "cursor", *OF_READS),
+            query=("allow-partial", "prefix", "limit", "cursor", *OF_READS),
             headers=(HEADER,),
         ),
     )

@@ -98,7 +98,7 @@ OF_HISTORY: tuple[Route, ...] = (
         ANY_ACCOUNT,
         "List the history policies that concern keys which the account may read",
         Good(200, "The policies", schema="Policies"),
-        problems=(Problem.NOT_READY,),
+        problems=(Problem.NOT_READY, Problem.INCOMPLETE),
     ),
     *_routes(Kind.KV, "last-write-wins"),
     *_routes(Kind.MV, "multi-value"),

@@ -210,7 +210,13 @@ OF_KEYS: tuple[Route, ...] = (
         READ,
         "List or search the keys of all data types, with size and expiry time",
         Good(200, "One page of keys", schema="KeyPage"),
-        problems=(Problem.BAD_PARAMETER, Problem.BAD_CURSOR, Problem.NOT_READY, Problem.ROW_UNREADABLE),
+        problems=(
+            Problem.BAD_PARAMETER,
+            Problem.BAD_CURSOR,
+            Problem.NOT_READY,
+            Problem.INCOMPLETE,
+            Problem.ROW_UNREADABLE,
+        ),
         query=browsing.PARAMETERS,
     ),
     Route(

@@ -165,6 +165,21 @@ OF_OPERATORS: tuple[Route, ...] = (
     ),
     Route(
         "POST",
+        "/v1/cluster/declare-complete",
+        plain(cluster.declare_complete),
+        OPERATE,
+        "Accept this node's incomplete copy of the data as complete",
+        (_json(200, "The copy counts as complete. `was_incomplete` tells whether that is a change"),),
+        (
+            Problem.NOT_READY,
+            Problem.READ_ONLY,
+            Problem.DISK_FAILED,
+            Problem.DISK_FULL,
+            Problem.OUTCOME_UNKNOWN,
+        ),
+    ),
+    Route(
+        "POST",
         "/v1/cluster/leave",
         with_query(cluster.leave),
         OPERATE,

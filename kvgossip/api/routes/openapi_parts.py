@@ -177,7 +177,9 @@ PARAMETERS: Mapping[str, Json] = {
         "deleted", "The number of keys that the rewind deleted", {"type": "integer", "minimum": 0}
     ),
     "incomplete": _query("incomplete", "The rewind was interrupted, or some of its writes failed", _FLAG),
-    "allow-partial": _query("allow-partial", "Take the backup even if the node may be missing data", _FLAG),
+    "allow-partial": _query(
+        "allow-partial", "Return what the node has, even if it may be missing data", _FLAG
+    ),
     "metric": _query("metric", "The metric to aggregate", {"type": "string", "enum": list(METRICS)}),
     "If-Match": _request_header(
         "If-Match", "Proceed only if the key matches one of these ETags on this node. `*` matches any value"

@@ -5,6 +5,7 @@ from kvgossip.api.http.problem import Problem
 OF_KEY = (
     Problem.BAD_KEY,
     Problem.NOT_READY,
+    Problem.INCOMPLETE,
     Problem.BAD_PRECONDITION,
     Problem.PRECONDITION_FAILED,
     Problem.BAD_TOKEN,
@@ -30,6 +31,7 @@ OF_PUT = (*OF_BODY, Problem.BAD_PARAMETER, Problem.BAD_TTL, Problem.VALUE_TOO_LA
 OF_LIST = (
     Problem.BAD_PARAMETER,
     Problem.BAD_CURSOR,
+    Problem.INCOMPLETE,
     Problem.NOT_READY,
     Problem.ROW_UNREADABLE,
     Problem.STALE,

@@ -31,15 +31,19 @@ def read_present(nodes: Nodes, keys: Sequence[Key]) -> Iterator[Present]:
         yield _read_answer(nodes, key, answer)
 
 
-def read_range(nodes: Nodes, kind: Kind, prefix: str) -> Iterator[tuple[Key, Present]]:
+def read_range(
+    nodes: Nodes, kind: Kind, prefix: str, *, is_partial: bool = False
+) -> Iterator[tuple[Key, Present]]:
     """Every key that begins with ``prefix`` and has a value, in order. A page is held at a time.
 
-    Of sets and maps these are the elements. Raises ``CommandError``.
+    Of sets and maps these are the elements. ``is_partial`` accepts what an incomplete node has.
+    Raises ``CommandError``.
     """
+    options: dict[str, Any] = {"allow-partial": FLAG} if is_partial else {}
     if kind in COLLECTIONS:
-        yield from _read_elements(Client(nodes), kind, prefix)
+        yield from _read_elements(Client(nodes), kind, prefix, options)
         return
-    for item in Client(nodes).iterate(listings.items(kind.name.lower(), raw(prefix), values=FLAG)):
+    for item in Client(nodes).iterate(listings.items(kind.name.lower(), raw(prefix), values=FLAG, **options)):
         key = make_key(kind, item["key"].encode())
         if "problem" in item:  # too large for a page
             yield from zip([key], read_present(nodes, [key]), strict=True)
@@ -48,11 +52,13 @@ def read_range(nodes: Nodes, kind: Kind, prefix: str) -> Iterator[tuple[Key, Pre
             yield key, Present(values, item.get("context"), item["etag"])
 
 
-def _read_elements(client: Client, kind: Kind, prefix: str) -> Iterator[tuple[Key, Present]]:
+def _read_elements(
+    client: Client, kind: Kind, prefix: str, options: dict[str, Any]
+) -> Iterator[tuple[Key, Present]]:
     word = kind.name.lower()
     if client.request("GET", prefix_target(word, raw(prefix), {"limit": 1})).problem == "unknown-path":
         return  # a node of an older release has none
-    for line in client.follow(prefix_target(word, raw(prefix)), {"Accept": "application/x-ndjson"}):
+    for line in client.follow(prefix_target(word, raw(prefix), options), {"Accept": "application/x-ndjson"}):
         item = json.loads(line)
         if "problem" in item:
             raise refusal_in(item)

@@ -64,10 +64,13 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
     def lines() -> Iterator[bytes]:
         nonlocal key_count, value_count
+        # The probe fails over to a complete node, if there is one. Older releases reject allow-partial.
+        probe = Client(arguments.url).request("GET", "/v1/kv?keys&limit=1")
+        is_partial = arguments.allow_partial and probe.problem == "incomplete"
         before = _check_whole(arguments.url, allows_partial=arguments.allow_partial)
         for kind in OF_CLIENTS:
             if arguments.kind in (None, kind.name.lower()):
-                for key, present in read_range(arguments.url, kind, arguments.prefix):
+                for key, present in read_range(arguments.url, kind, arguments.prefix, is_partial=is_partial):
                     key_count += 1
                     value_count += len(present.values)
                     for value in present.values:

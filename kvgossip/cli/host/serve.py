@@ -74,6 +74,11 @@ def add_command(commands: Commands) -> None:
         " (default: off)",
     )
     add(
+        "--serve-incomplete",
+        action="store_true",
+        help="if bootstrapping is interrupted, report keys that were not copied as absent instead of failing",
+    )
+    add(
         "--zone",
         metavar="NAME",
         help="the zone of this node, such as a data center; each write is sent only once to every other zone"

@@ -2,6 +2,7 @@
 
 Until the first event, an error ends the command, because it probably means a wrong setting. After that
 nothing does: the watch reconnects and resumes like that of the Python client (``client/following``).
+An incomplete node is waited for from the start.
 """
 
 import random
@@ -20,7 +21,7 @@ from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import escape
 from kvgossip.client.asking.request import Request
-from kvgossip.client.errors import NoNode, NotReached, RequestError
+from kvgossip.client.errors import NoNode, NotReached, Refused, RequestError
 from kvgossip.client.following.reconnecting import Interrupted, Reconnecting
 from kvgossip.client.following.subscription import Event, Subscription
 from kvgossip.client.following.watching import read_forever
@@ -108,23 +109,25 @@ def end_in_order() -> None:
 class Outage:
     """Reports an outage once on stderr, however many watches and retries it affects.
 
-    A rejected account gets a line of its own, because that may need an operator.
+    A rejected account and an incomplete node each get a line of their own, because they may need an operator.
     """
 
     def __init__(self) -> None:
         self._lock = Lock()
         self._targets: set[str] = set()
         """The watches that have failed and not caught up since."""
-        self._is_reported = self._is_about_account = False
+        self._is_reported = False
+        self._causes: set[str] = set()
+        """The causes that have had a line of their own."""
         self._quiet_until_s = 0.0
 
-    def report(self, target: str, error: CommandError) -> None:
-        is_about_account = error.status in _REJECTS_ACCOUNT
+    def report(self, target: str, error: CommandError, *, is_incomplete: bool = False) -> None:
+        cause = "incomplete" if is_incomplete else "account" if error.status in _REJECTS_ACCOUNT else ""
         with self._lock:
             self._targets.add(target)
             is_due = not self._is_reported and time.monotonic() >= self._quiet_until_s
-            if is_due or (is_about_account and not self._is_about_account):
-                self._is_reported, self._is_about_account = True, is_about_account
+            if is_due or (cause and cause not in self._causes):
+                self._is_reported, self._causes = True, {cause} if is_due else self._causes | {cause}
                 self._quiet_until_s = time.monotonic() + QUIET_S
                 with suppress(OSError):  # a closed stderr must not stop the program under `run`
                     print(f"kvgossip: {escape(str(error))}; trying again", file=sys.stderr)
@@ -157,9 +160,10 @@ def follow(
             if not events.has_ended:
                 error = error or NotReached(f"{client.url}: the connection was closed")
             if error is not None:
-                if not events.event_count:
+                is_incomplete = isinstance(error, Refused) and error.problem == "incomplete"
+                if not (events.event_count or is_incomplete):
                     raise _explain(client, error, only_new=only_new)
-                outage.report(target, _explain(client, error))
+                outage.report(target, _explain(client, error), is_incomplete=is_incomplete)
                 client.reload_credentials()
             jitter = random.uniform(0.5, 1.0)  # so that clients do not all return at once
             time.sleep(reconnecting.pause_s(events, error) * jitter)

@@ -28,6 +28,7 @@ from kvgossip.client.nodes.node_url import NodeUrl
 
 CONNECT_S = 2.0
 """How long a node may be silent while there is another one to ask. A node may wait 1 s for a session."""
+_INCOMPLETE_LINE = b'"problem":{"type":"/problems/incomplete"'
 
 
 class Attempt(NamedTuple):
@@ -106,6 +107,10 @@ def ask_in_order(turn: Turn, urls: Sequence[NodeUrl], request: Request, timeout_
 
 def _is_final(reply: Reply, request: Request) -> bool:
     """Whether another node must not get the request, or would answer the same."""
+    if request.target == "/v1/batch" and request.is_harmless and _INCOMPLETE_LINE in reply.body:
+        return False
+    if reply.status == 503 and reply.problem == "incomplete":  # nothing was stored, not even a part
+        return False
     if reply.status not in (500, 503) or reply.is_behind:
         return True
     return not request.is_harmless and (reply.has_begun or request.is_in_parts)

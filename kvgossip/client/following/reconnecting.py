@@ -33,7 +33,8 @@ class Reconnecting:
         """Where the current stream comes from."""
         self._events = 0
         self._pause_s = 0.0
-        self._has_warned = False
+        self._warned: set[bool] = set()
+        """For each warning about this outage, whether the cause was an incomplete node."""
 
     def connected(self) -> None:
         self.has_worked, self._source = True, self._turn.first
@@ -43,12 +44,13 @@ class Reconnecting:
         source, self._source = self._source, None
         has_progressed, self._events = subscription.event_count != self._events, subscription.event_count
         if has_progressed:
-            self._pause_s, self._has_warned = 0.0, False
+            self._pause_s, self._warned = 0.0, set()
         if error is not None and subscription.token and subscription.should_drop_token(error):
             subscription.token = ""
             return 0.0
-        if source is None and error is not None and self.has_worked and not self._has_warned:
-            self._has_warned = True
+        is_incomplete = isinstance(error, Refused) and error.problem == "incomplete"
+        if source is None and error is not None and self.has_worked and is_incomplete not in self._warned:
+            self._warned.add(is_incomplete)
             subscription.log_outage(error)
         if source is not None and (error is not None or subscription.has_ended or not has_progressed):
             self._turn.pass_over(source)

@@ -41,10 +41,11 @@ def hdel(client: Client, name: bytes, *fields: bytes) -> Steps[Reply]:
 @COMMANDS.add("hincrby", 4, Mode.WRITE)
 def hincrby(client: Client, name: bytes, field: bytes, amount: bytes) -> Steps[Reply]:
     number, whole = integer(amount), (yield from _open(client, name, Act.WRITE))
-    old = collections.get(client.keyspace, whole, field)
+    key = collections.element_key(whole, field)
+    old = client.keyspace.read(key).value
     if old is not None:
         integer(old.body, "ERR hash value is not an integer")
-    return strings.increment(client.keyspace, collections.element_key(whole, field), number)
+    return strings.increment(client.keyspace, key, number)
 
 
 @COMMANDS.add("hincrbyfloat", 4, Mode.WRITE)

@@ -20,8 +20,9 @@ _TWO_KEYS = (1, 2, 1)
 @COMMANDS.add("del", -2, Mode.WRITE, ALL_KEYS)
 def delete(client: Client, *keys: bytes) -> Steps[Reply]:
     client.keyspace.demand_write(keys)
+    yield from client.keyspace.demand_known(map(client.keyspace.key_of, keys))
     deleted = 0
-    for name in keys:
+    for name in dict.fromkeys(keys):
         deleted += yield from names.delete(client.keyspace, name)
         yield
     return deleted

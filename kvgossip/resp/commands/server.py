@@ -8,6 +8,7 @@ from kvgossip.resp.arguments import matcher
 from kvgossip.resp.client import Client, Command, Commands, Mode, unknown_subcommand, wrong_arity
 from kvgossip.resp.commands.notifications import parse_event_flags
 from kvgossip.resp.replies import OK, CommandError, Reply, shown, status, verbatim
+from kvgossip.service.completeness import can_report_absence
 from kvgossip.service.keyspace import listing
 from kvgossip.service.keyspace.keyspace import Steps
 from kvgossip.service.release import RELEASE
@@ -57,7 +58,7 @@ def info(client: Client, *asked: bytes) -> Steps[Reply]:
     node, measures, wanted = client.node, client.node.measures, {word.lower() for word in asked}
     is_all = not wanted or not wanted.isdisjoint((b"all", b"default", b"everything"))
     key_count = 0
-    if node.is_ready and (is_all or b"keyspace" in wanted):
+    if node.is_ready and can_report_absence(client.keyspace.caller) and (is_all or b"keyspace" in wanted):
         key_count = yield from listing.estimate_names(client.keyspace, EXACT_KEYS_MAX)
     sections: dict[str, dict[str, object]] = {
         "Server": {

@@ -13,6 +13,7 @@ from kvgossip.resp.arguments import SYNTAX, decimal, decimal_sum, expiry_ms, int
 from kvgossip.resp.client import ALL_KEYS, Client, Commands, Mode, wrong_arity
 from kvgossip.resp.replies import OK, CommandError, Reply
 from kvgossip.runtime.measuring.nx_conflicts import NX_CONTENT_TYPE
+from kvgossip.service.completeness import can_report_absence
 from kvgossip.service.keyspace import names, strings
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps, WrongTypeError
 
@@ -40,7 +41,11 @@ def get(client: Client, name: bytes) -> Reply | Steps[Reply]:
     keyspace = client.keyspace
     view = keyspace.read(keyspace.key_of(name))
     if view.value is None:
-        return _get_missing(keyspace, name) if keyspace.may_be_collection(name) else None
+        return (
+            _get_missing(keyspace, name)
+            if keyspace.may_be_collection(name) or not can_report_absence(keyspace.caller)
+            else None
+        )
     if keyspace.rows is client.node.replica:
         cached_gets.store(client, view)
     keyspace.collect(len(view.value.body))
@@ -51,7 +56,7 @@ def get(client: Client, name: bytes) -> Reply | Steps[Reply]:
 def mget(client: Client, *keys: bytes) -> Steps[Reply]:
     keyspace, bodies = client.keyspace, []
     for name in keys:
-        body = _body_of(keyspace.read(keyspace.key_of(name)).value)
+        body = _body_of(keyspace.get(keyspace.key_of(name)))
         keyspace.collect(len(body or b""))
         bodies.append(body)
         yield
@@ -195,7 +200,7 @@ def setrange(client: Client, name: bytes, offset: bytes, part: bytes) -> Steps[R
 
 def _increment(sign: int, client: Client, name: bytes, amount: bytes = b"1") -> Steps[Reply]:
     keyspace, number = client.keyspace, integer(amount)
-    old = yield from strings.get(keyspace, name)
+    old = yield from strings.get(keyspace, name, is_type_check=True)
     if old is not None:
         integer(old.body)
     return strings.increment(keyspace, keyspace.key_of(name), sign * number)

@@ -18,6 +18,7 @@ from kvgossip.resp.replies import (
     error_text,
     status,
 )
+from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.keyspace import names
 from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, Steps, T
 
@@ -31,6 +32,9 @@ REPLACED_MAX = 20_000
 _SHORT_REPLY_BYTES = 256
 WATCHED_MAX = 10_000
 _DELETES = frozenset({"del", "unlink", "getdel", "hdel", "srem", "flushdb", "flushall"})
+_STRING_WRITES = frozenset({"set", "setex", "psetex", "mset", "incr", "decr", "incrby", "decrby"})
+_ELEMENT_WRITES = frozenset({"hset", "hmset", "hincrby", "sadd"})
+_SET_CONDITIONS = frozenset({b"nx", b"xx", b"ifeq", b"get", b"keepttl"})
 _TOO_LARGE = "use a pipeline without MULTI, such as pipeline(transaction=False) in redis-py"
 
 
@@ -103,6 +107,18 @@ def exec_(client: Client) -> Reply:
         if reads.finish(names.read_state(keyspace, name)).differs_from(state):
             return NULL_ARRAY
     _check_size(client, queue, reads)
+    caller = keyspace.caller
+    if not can_report_absence(caller) and any(command.mode is Mode.WRITE for command, _ in queue.commands):
+        replace(reads).finish(_demand_known(keyspace, queue))
+        caller.allows_partial = True  # from here on, a key is absent only if this transaction deleted it
+    try:
+        return _run_all(client, queue, reads, writes)
+    finally:
+        caller.allows_partial = False
+
+
+def _run_all(client: Client, queue: Queue, reads: "_Budget", writes: "_Budget") -> Reply:
+    keyspace = client.keyspace
     replies, size = [b"*%d\r\n" % len(queue.commands)], 0
     for command, words in queue.commands:
         budget = writes if command.mode is Mode.WRITE else reads
@@ -144,6 +160,31 @@ class _Budget:
 def _run(client: Client, command: Command, words: list[bytes]) -> Steps[Reply]:
     client.keyspace.cost += 1
     return (yield from as_steps(command.handler(client, *words[1:])))
+
+
+def _demand_known(keyspace: Keyspace, queue: Queue) -> Steps[None]:
+    """Abort before the first write if a command may depend on data that an incomplete node lacks.
+
+    There is no rollback, so a client could not safely retry a transaction that failed halfway.
+    """
+    strings, collections = set[bytes](), set[bytes]()
+    for command, words in queue.commands:
+        keys = command.keys_in(words)
+        is_conditional = command.name == "set" and not _SET_CONDITIONS.isdisjoint(map(bytes.lower, words[3:]))
+        if command.name in _STRING_WRITES and not is_conditional:
+            strings.update(keys)
+        elif command.name in _ELEMENT_WRITES:
+            collections.update(keys)
+        elif not keys and command.mode is not Mode.PLAIN:
+            check_complete(keyspace.caller)
+        else:
+            sets_ttl = (
+                "expire" in command.name
+                and len(words) == 3
+                and _keeps_elements(command, words, keyspace.wall_ms)
+            )
+            unknown = [name for name in keys if not (name in strings or (sets_ttl and name in collections))]
+            yield from keyspace.demand_known(map(keyspace.key_of, unknown))
 
 
 def _check_size(client: Client, queue: Queue, budget: _Budget) -> None:

@@ -8,6 +8,7 @@ from kvgossip.node.writing.changes import Purge, SetPolicy
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 from kvgossip.service.changes import TTL_S_MAX
+from kvgossip.service.completeness import check_complete
 from kvgossip.service.duration import parse_duration_ms
 from kvgossip.service.errors import OperationError, Reason
 
@@ -22,6 +23,7 @@ def prefix_key(kind: Kind, prefix: bytes) -> Key:
 
 def list_policies(caller: Caller) -> list[Policy]:
     """The policies that concern a key which the caller may read, or all for an observer."""
+    check_complete(caller)
     permit = caller.permit
     policies = caller.node.replica.history_policies.by_prefix.values()
     return [one for one in policies if permit.rights.may_observe or permit.readable(one.prefix[1:])]
@@ -35,6 +37,7 @@ def find_policy(caller: Caller, key: Key) -> Policy | None:
 async def set_policy(caller: Caller, prefix: Key, keep: str, versions: str | None) -> None:
     """Without ``versions``, a policy that is changed keeps its limit. Raises ``KvGossipError``."""
     caller.permit.demand((Act.OPERATE,))
+    check_complete(caller)
     policies = caller.node.replica.history_policies.by_prefix
     keep_ms, old = _parse_keep_ms(keep), policies.get(prefix)
     if keep_ms and old is None and len(policies) >= POLICIES_MAX:

@@ -21,6 +21,7 @@ from kvgossip.node.reading.scan import STEP_BYTES, STEP_ROWS, Scan
 from kvgossip.node.reading.view import view_of
 from kvgossip.service import operations, ranges
 from kvgossip.service.caller import Caller
+from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied
 from kvgossip.service.history.revert_plan import Action, Step, end_of, last_change, plan_time, plan_version
 from kvgossip.service.history.synchronizing import synchronize
@@ -56,6 +57,7 @@ class Reverted:
 async def revert_key(caller: Caller, key: Key, to: str, *, ttl: str | None, is_dry: bool) -> Reverted:
     """``to`` is a version or a time. Raises ``KvGossipError``."""
     caller.permit.demand_key(Act.WRITE, key)
+    check_complete(caller)
     result = Reverted(None if is_version(to) else _parse_time(caller, to, f"a version such as {EXAMPLE}, "))
     if result.to_ms is not None and ttl is not None:
         raise OperationError(Reason.BAD_PARAMETER, "ttl applies only when a version is restored, not a time")
@@ -80,6 +82,7 @@ async def revert_prefix(
 ) -> Reverted:
     """Revert the next page of keys. Unchanged ones are left out of the result. Raises ``KvGossipError``."""
     caller.permit.demand((Act.WRITE,), name_of(prefix))
+    check_complete(caller)
     if is_version(to):
         raise OperationError(Reason.BAD_PARAMETER, f"a version belongs to one key; a prefix needs {FORMS}")
     to_ms = _parse_time(caller, to)
@@ -163,6 +166,7 @@ async def _find_unrecorded(caller: Caller, scan: Scan, result: Reverted, until_s
     replica, until = caller.node.replica, end_of(result.to_ms)
     while not scan.is_done:
         caller.check()
+        check_complete(caller)
         for key, data in scan.raw_step(replica, STEP_ROWS):
             view = view_of(key, decode_entry(key, data), "", result.to_ms)
             is_later = last_change(view) > until

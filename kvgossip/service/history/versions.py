@@ -13,6 +13,7 @@ from kvgossip.model.value import Value
 from kvgossip.node.history.reading import HistoryReader, State, Version, read_value
 from kvgossip.node.reading.scan import STEP_BYTES
 from kvgossip.service.caller import Caller
+from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.history.policies import find_policy
 from kvgossip.service.history.times import FORMS, parse_time_ms
@@ -58,6 +59,7 @@ class RecordedKeys:
 
     def take(self) -> Key | None:
         """The next key; None after the last one. Raises ``CorruptRowError``."""
+        check_complete(self._caller)
         scan = self._caller.node.replica.scan_bytes
         for low, high in self._ranges:
             start = max(low, self.position)
@@ -83,6 +85,7 @@ async def read_history(caller: Caller, key: Key) -> KeyHistory:
     reader = HistoryReader(caller.node.replica, key, find_policy(caller, key), caller.wall_ms())
     while not reader.is_done:
         caller.check()
+        check_complete(caller)
         reader.step()
         await asyncio.sleep(0)
     caller.note(reader.view.dots())

@@ -10,6 +10,7 @@ from kvgossip.node.reading.range_delete import RangeDelete
 from kvgossip.node.reading.scan import COUNTED_ROWS, Scan
 from kvgossip.node.writing.changes import Write
 from kvgossip.service import changes
+from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.binary_names import escape_name, unescape_name
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps, WrongTypeError
 
@@ -37,7 +38,7 @@ def name_of_element(key: Key) -> bytes:
 
 
 def get(keyspace: Keyspace, whole: Key, element: bytes) -> Value | None:
-    return keyspace.read(element_key(whole, element)).value
+    return keyspace.get(element_key(whole, element))
 
 
 def get_many(keyspace: Keyspace, whole: Key, elements: Sequence[bytes]) -> Steps[list[bytes | None]]:
@@ -65,6 +66,7 @@ def get_all(keyspace: Keyspace, whole: Key, *, has_values: bool = True) -> Steps
 def count(keyspace: Keyspace, whole: Key, enough: float = inf) -> Steps[int]:
     scan, total = Scan(elements_of(whole)[0]), 0
     while total < enough and not scan.is_done:
+        check_complete(keyspace.caller)
         found, dots = scan.count_step(keyspace.rows, keyspace.wall_ms)
         total += found
         keyspace.cost += 2 + min(len(dots), COUNTED_ROWS) // 2
@@ -86,7 +88,7 @@ def put(keyspace: Keyspace, whole: Key, items: dict[bytes, bytes]) -> Steps[int]
 def create(keyspace: Keyspace, whole: Key, element: bytes, body: bytes) -> bool:
     """Write a field unless this node has it."""
     key = element_key(whole, element)
-    if keyspace.read(key).value is not None:
+    if keyspace.get(key) is not None:
         return False
     (written,) = keyspace.write([changes.put(key, body)])
     assert written is not None
@@ -96,8 +98,9 @@ def create(keyspace: Keyspace, whole: Key, element: bytes, body: bytes) -> bool:
 
 def remove(keyspace: Keyspace, whole: Key, elements: Sequence[bytes]) -> Steps[int]:
     """Remove elements, and return how many of them were there."""
-    removed = 0
-    for key in [element_key(whole, element) for element in elements]:
+    removed, keys = 0, [element_key(whole, element) for element in elements]
+    yield from keyspace.demand_known(keys)
+    for key in keys:
         removed += keyspace.write([Write(key, None)])[0] is not None
         yield
     return removed

@@ -22,6 +22,7 @@ from kvgossip.node.reading.view import RowSource, View, find_end, peek_element, 
 from kvgossip.node.writing.changes import Change
 from kvgossip.node.writing.transaction import Transaction
 from kvgossip.service.caller import Caller
+from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.operations import error_of
 
@@ -98,8 +99,11 @@ class Keyspace:
         for name in names:
             self.key_of(name, Act.WRITE)
 
-    def look_up(self, name: bytes) -> Steps[tuple[Kind | None, Value | None]]:
-        """Return the type of a name, and its value if it is a string."""
+    def look_up(self, name: bytes, *, is_type_check: bool = False) -> Steps[tuple[Kind | None, Value | None]]:
+        """Return the type of a name, and its value if it is a string.
+
+        On an incomplete node a missing name is an error, except in the type check of an unconditional write.
+        """
         key, turn = self.key_of(name), self._turn
         value = self.read(key).value
         for kind in TYPES[1:] if value is None and self.may_be_collection(name) else ():
@@ -108,6 +112,8 @@ class Keyspace:
                 value = self.read(key).value
             if has_elements and value is None:
                 return kind, None
+        if value is None and not is_type_check:
+            check_complete(self.caller)
         return None if value is None else Kind.KV, value
 
     def may_be_collection(self, name: bytes) -> bool:
@@ -131,12 +137,26 @@ class Keyspace:
     # -- rows
 
     def read(self, key: Key) -> View:
-        """Read a key or an element. The caller has checked the permission."""
+        """Read the local state of a key or an element. The caller has checked the permission."""
         view = read_view(self.rows, key, self._wall_ms)
         self.cost += 1 if view.value is None else 1 + len(view.value.body) // BYTES_PER_COST
         return view
 
+    def get(self, key: Key) -> Value | None:
+        """Read a value on which a result depends. On an incomplete node, a missing one is an error."""
+        value = self.read(key).value
+        if value is None:
+            check_complete(self.caller)
+        return value
+
+    def demand_known(self, keys: Iterable[Key]) -> Steps[None]:
+        """On an incomplete node, require a value for all keys of an operation before it writes the first."""
+        for key in () if can_report_absence(self.caller) else keys:
+            self.get(key)
+            yield
+
     def step(self, scan: Scan) -> list[View]:
+        check_complete(self.caller)
         rows_before, bytes_before = scan.rows_read, scan.bytes_read
         views = scan.step(self.rows, self.wall_ms).views
         self.cost += 2 + scan.rows_read - rows_before + (scan.bytes_read - bytes_before) // BYTES_PER_COST

@@ -12,6 +12,7 @@ from random import choice, getrandbits
 from kvgossip.model.ids import ID_MAX, Key, Kind, elements_of, is_element, whole_of
 from kvgossip.node.reading.scan import Scan
 from kvgossip.node.reading.view import View
+from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps
 from kvgossip.service.ranges import scan_keys, scan_names
 
@@ -99,6 +100,7 @@ def list_elements(
 
 def pick_name(keyspace: Keyspace) -> Steps[bytes | None]:
     """Return a random name, or None if there is none. Large hashes and sets are more likely than others."""
+    check_complete(keyspace.caller)
     replica, rights = keyspace.caller.node.replica, keyspace.caller.permit.rights
     keys = replica.find_keys(getrandbits(64), ID_MAX, rows_max=SAMPLED_ROWS)
     if len(keys) < SAMPLED_ROWS:

@@ -13,6 +13,7 @@ from kvgossip.node.reading.scan import STEP_ROWS, Scan
 from kvgossip.node.reading.view import View, expiry_ms, find_end, view_of
 from kvgossip.node.writing.changes import Touch, Write
 from kvgossip.runtime.measuring.nx_conflicts import NX_CONTENT_TYPE
+from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace import collections, strings
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, TYPES, Keyspace, Steps
@@ -55,6 +56,8 @@ def delete(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     view = keyspace.read(keyspace.key_of(name, Act.WRITE))
     if view.value is not None:
         keyspace.write([Write(view.key, None)])
+    else:
+        check_complete(keyspace.caller)
     return (yield from collections.delete_collections(keyspace, name)) or view.value is not None
 
 
@@ -117,6 +120,8 @@ def read_state(keyspace: Keyspace, name: bytes) -> Steps[State]:
             deleted = max(deleted, view.entry.stamp)
 
     add(keyspace.read(keyspace.key_of(name)))
+    if not size:
+        check_complete(keyspace.caller)
     for kind in TYPES[1:] if keyspace.may_be_collection(name) else ():
         scan = Scan(elements_of(make_whole(kind, name))[0])
         while not scan.is_done:
@@ -133,6 +138,7 @@ def flush(keyspace: Keyspace) -> Steps[None]:
     permit, deleted, is_complete = keyspace.caller.permit, 0, False
     if not permit.rights.writable:
         permit.demand_key(Act.WRITE, Key(bytes([Kind.KV])))
+    check_complete(keyspace.caller)
     try:
         for kind in TYPES:
             head = bytes([kind])

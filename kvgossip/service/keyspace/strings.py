@@ -14,9 +14,9 @@ from kvgossip.service.keyspace.collections import delete_collections
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps, WrongTypeError
 
 
-def get(keyspace: Keyspace, name: bytes) -> Steps[Value | None]:
+def get(keyspace: Keyspace, name: bytes, *, is_type_check: bool = False) -> Steps[Value | None]:
     """Raises ``WrongTypeError`` if the name holds a hash or a set."""
-    kind, value = yield from keyspace.look_up(name)
+    kind, value = yield from keyspace.look_up(name, is_type_check=is_type_check)
     if value is None and kind is not None:
         raise WrongTypeError
     return value

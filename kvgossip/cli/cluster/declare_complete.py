@@ -1,0 +1,32 @@
+"""``kvgossip declare-complete``: accept an incomplete node's data as all that there is."""
+
+import argparse
+
+from kvgossip.cli.flags.arguments import Commands, add_url
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+
+
+def add_command(commands: Commands) -> None:
+    parser = commands.add_parser(
+        "declare-complete",
+        help="accept a node's incomplete copy of the data as complete",
+        description="A node that lost its source while bootstrapping rejects requests that depend on the"
+        " absence of a key. Use this command only if all nodes with a complete copy are permanently lost."
+        " The keys that were not copied then count as absent, so watchers drop them. It cannot be undone.",
+        epilog="example: kvgossip declare-complete --url http://n4.example:7700",
+    )
+    add_url(parser)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.cli.client.client import Client
+    from kvgossip.cli.terminal.output import escape
+
+    client = Client(arguments.url)
+    if len(client.asker.turn.order()) > 1:
+        raise CommandError("declare-complete applies to one node; pass a single --url", ExitCode.USAGE)
+    result = client.expect("POST", "/v1/cluster/declare-complete")
+    outcome = "now treats its copy as complete" if result["was_incomplete"] else "was not incomplete"
+    print(f"{escape(result['node'])} {outcome}")
+    return ExitCode.OK

@@ -1,0 +1,60 @@
+"""The rule for an incomplete node: no result may depend on the absence of data.
+
+A node is incomplete while it knows that its cluster has data that it has not copied. If it has lost its
+source, it returns the values that it has and accepts unconditional writes. An operation on a key without a
+value, or on a range of keys, fails with ``Reason.INCOMPLETE`` before it stores anything.
+
+A node can become incomplete while it serves, so long operations check before each step.
+"""
+
+from kvgossip.errors import KvGossipError
+from kvgossip.model.ids import Kind, is_whole
+from kvgossip.node.reading.view import read_view
+from kvgossip.node.writing.changes import NO_CONDITION, Add, Change, Touch, Write
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError, Reason
+
+
+def can_report_absence(caller: Caller) -> bool:
+    """Return True if data that this node lacks may be treated as nonexistent."""
+    node = caller.node
+    return not node.replica.is_incomplete or caller.allows_partial or node.settings.serve_incomplete
+
+
+def check_complete(caller: Caller) -> None:
+    """Raise ``OperationError`` unless a result may depend on the absence of data."""
+    if not can_report_absence(caller):
+        raise incomplete_error()
+
+
+def incomplete_error() -> OperationError:
+    return OperationError(
+        Reason.INCOMPLETE,
+        "this node has not finished copying its cluster's data, so it cannot tell which keys exist; use"
+        " another node, or retry after it has reconnected to a complete one. If all complete nodes are"
+        " permanently lost, run `kvgossip declare-complete`",
+    )
+
+
+def find_write_error(caller: Caller, change: Change) -> KvGossipError | None:
+    """Return the error for a change whose effect depends on a value that this node may not have copied."""
+    if can_report_absence(caller) or not _depends_on_value(change):
+        return None
+    try:
+        view = read_view(caller.node.replica, change.key, caller.wall_ms)
+    except KvGossipError as error:
+        return error
+    return incomplete_error() if view.value is None else None
+
+
+def _depends_on_value(change: Change) -> bool:
+    match change:
+        case Write(key, value, context, condition):
+            # Only the tombstone of a ``kv`` key also deletes values that this node has not seen.
+            removes_observed = value is None and context is None and key[0] != Kind.KV
+            return removes_observed or condition != NO_CONDITION
+        case Add():  # the TTL applies only if the counter is new
+            return bool(change.expires_ms) or change.condition != NO_CONDITION
+        case Touch():  # a collection has no value of its own; touching an empty one yields ``Unneeded``
+            return not is_whole(change.key)
+    return False
