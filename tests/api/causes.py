@@ -428,6 +428,13 @@ CAUSES = [
     ),
     Cause(
         503,
+        "incomplete",
+        "The result depends on the absence of data, and the node's copy is"
+        " [incomplete](RUNNING.md#incomplete-nodes).",
+        patch_of("kvgossip.node.replica.Replica.is_incomplete", True, ask("GET", "/v1/kv")),
+    ),
+    Cause(
+        503,
         "overloaded",
         "Writes are arriving faster than the disk can store them.",
         refused(Refusal.OVERLOADED),

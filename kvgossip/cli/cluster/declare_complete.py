@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.exit_code import ExitCode
 
 
 def add_command(commands: Commands) -> None:
@@ -23,10 +23,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
     from kvgossip.cli.terminal.output import escape
 
-    client = Client(arguments.url)
-    if len(client.asker.turn.order()) > 1:
-        raise CommandError("declare-complete applies to one node; pass a single --url", ExitCode.USAGE)
-    result = client.expect("POST", "/v1/cluster/declare-complete")
+    result = Client(arguments.url).expect("POST", "/v1/cluster/declare-complete")
     outcome = "now treats its copy as complete" if result["was_incomplete"] else "was not incomplete"
     print(f"{escape(result['node'])} {outcome}")
     return ExitCode.OK

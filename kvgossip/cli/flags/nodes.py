@@ -10,7 +10,7 @@ from kvgossip.client.nodes.node_url import NodeUrl, parse_urls, without_secrets
 TIMEOUT_S = 30.0
 """Longer than a node lets a request wait for a slow disk."""
 ABOUT_ONE_NODE = frozenset(
-    {"backup", "compact", "diff", "invite", "join", "leave", "restore", "rtt", "status"}
+    {"backup", "compact", "declare-complete", "diff", "invite", "join", "leave", "restore", "rtt", "status"}
 )
 """Commands that would mean something else at another node. They ask only the first one."""
 FLAGS = Names(url="--url", ca_file="--ca-file FILE", token=f"--token-file FILE or {TOKEN_VARIABLE}")

@@ -1,0 +1,257 @@
+"""On every front end, an incomplete node serves what it has and never reports data as absent."""
+
+import asyncio
+import json
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, redirect_stderr
+from io import StringIO
+from urllib.request import urlopen
+
+import pytest
+
+from kvgossip import Client, Node, Unavailable
+from kvgossip.cli.client.client import Client as CommandClient
+from kvgossip.cli.keys.following import follow
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.client.retrying import remove
+from kvgossip.node.members import catching_up
+from kvgossip.node.replica import Replica
+from tests.api.served import TIMEOUT_S
+from tests.faults.calls import until
+from tests.resp.port import Error, redis_port
+
+REMEDY = "kvgossip declare-complete"
+LINES = {"Accept": "application/x-ndjson"}
+
+
+def url_of(port):
+    return f"http://127.0.0.1:{port.http.port}"
+
+
+@contextmanager
+def interrupted(data_dir, **settings):
+    """Run a node that was restarted while bootstrapping, and whose source is gone."""
+    with redis_port(data_dir=data_dir) as port:
+        port.http.call("PUT", "/v1/history/kv?prefix=&keep=1d")
+        stage_meta = port.node.replica._staging.stage_meta
+        redis = port.connect()
+        redis.pipeline("SET k 1", "HSET h f 1", "SADD s m")
+        port.http.loop.call_soon_threadsafe(stage_meta, catching_up.META_FIRST_COPY, catching_up._BEGUN)
+        assert redis("SET k 1") == "OK"
+    with socket.socket() as silent, pytest.MonkeyPatch.context() as patch:
+        silent.bind(("127.0.0.1", 0))
+        patch.setattr(catching_up, "GIVEN_UP_MS", 50)
+        with redis_port(
+            data_dir=data_dir, seeds=(f"127.0.0.1:{silent.getsockname()[1]}",), **settings
+        ) as port:
+            until(lambda: port.node.is_ready, "the node serves")
+            patch.undo()
+            assert port.node.replica.is_incomplete
+            yield port
+
+
+@pytest.fixture(scope="module")
+def port(tmp_path_factory):
+    with interrupted(tmp_path_factory.mktemp("incomplete"), redis_flush=True) as port:
+        yield port
+
+
+@pytest.fixture
+def incomplete(monkeypatch):
+    """The replicas in this list are incomplete."""
+    replicas = []
+    monkeypatch.setattr(Replica, "is_incomplete", property(lambda replica: replica in replicas))
+    return replicas
+
+
+@contextmanager
+def nothing_written(port):
+    before = port.node.replica.clock
+    yield
+    assert port.node.replica.clock == before
+
+
+HTTP_READS = """kv/x kv/x?max-wait=1 mv/x kv kv?count mv keys set map set/s set/s?count set/s?member=x map/h
+    map/h?sum map/h?field=x kv?watch kv/k?watch kv?watch&wait=0 map/h?watch history history/kv/k
+    history/kv?prefix=x"""
+HTTP_WRITES = [
+    ("PUT", "kv/x", b"v", {"If-None-Match": "*"}),
+    ("PUT", "kv/x?ttl=60", b"v", {"If-Match": "*"}),
+    ("PUT", "mv/x", b"v", {"If-None-Match": "*"}),
+    ("PUT", "map/h?field=x", b"v", {"If-None-Match": "*"}),
+    ("PUT", "history/kv?prefix=a&keep=1d", None, {}),
+    ("PATCH", "map/h", b'{"new": 1, "x": null}', {"Content-Type": "application/json"}),
+    ("DELETE", "kv/x", None, {"If-Match": "*"}),
+    *[("DELETE", path, None, {}) for path in ("kv?prefix=k", "mv/x", "set/s", "set/s?member=x")],
+    *[("POST", path, None, {}) for path in ("kv/x?ttl=60", "set/x?ttl=60", "kv/x?add=1&ttl=60")],
+    *[("POST", path, None, {}) for path in ("revert/kv/k?to=0s", "revert/kv?prefix=k&to=0s")],
+]
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "headers"),
+    [
+        *[("GET", path, None, {}) for path in HTTP_READS.split()],
+        *[("GET", path, None, LINES) for path in ("kv", "set", "map/h")],
+        *HTTP_WRITES,
+    ],
+)
+def test_http_requests_that_depend_on_absence_fail(port, method, path, body, headers):
+    with nothing_written(port):
+        response = port.http.call(method, f"/v1/{path}", body, headers)
+    assert (response.status, response.problem) == (503, "incomplete")
+    assert "retry-after" in response.headers
+    assert REMEDY in response.json()["detail"]
+
+
+def test_http_serves_values_and_unconditional_writes(port):
+    with Client(url_of(port)) as kv:
+        written = kv.set("http", "a")
+        kv.set("http", "b", if_match=written)
+        assert (kv.touch("http", 600), kv.get("http"), kv.counter("visits").add(2)) == (True, "b", 2)
+        assert remove(kv, "session")
+    assert port.http.put("/v1/kv/k", b"v", If_None_Match="*").status == 412
+    assert port.http.get("/v1/map/h?field=f").body == b"1"
+
+
+def test_each_line_of_a_batch_follows_the_rule(port):
+    lines = [("get", "k"), ("get", "x"), ("touch", "x"), ("put", "batch"), ("get", "batch")]
+    extras = {"touch": {"ttl": 60}, "put": {"value": "v"}}
+    body = "".join(json.dumps({"op": op, "key": key, **extras.get(op, {})}) + "\n" for op, key in lines)
+    results = port.http.call("POST", "/v1/batch", body.encode()).body.splitlines()
+    assert [json.loads(line)["status"] for line in results] == [200, 503, 503, 201, 200]
+
+
+REDIS_COMMANDS = """GET x, MGET k x, EXISTS x, TYPE x, TTL x, STRLEN x, SET x v NX, SET x v XX,
+    GETSET x v, MSETNX x v, GETDEL x, GETEX x, APPEND x v, SETRANGE x 0 v, INCRBYFLOAT x 1, EXPIRE x 9,
+    PERSIST x, DEL k x, DEL h, EXPIRE h 0, RENAME x y, RENAME h y, RENAMENX k x, COPY k x, KEYS *, SCAN 0,
+    DBSIZE, RANDOMKEY, FLUSHDB, WATCH x, MEMORY USAGE x, HGET h x, HGETALL h, HGETALL x, HLEN h, HSCAN h 0,
+    HSETNX h x v, HDEL h f x, HINCRBYFLOAT h x 1, SMEMBERS s, SISMEMBER s x, SCARD s, SREM s m x, SSCAN x 0,
+    SINTER s x, SET x v KEEPTTL, PSUBSCRIBE __keyspace@0__:*"""
+
+
+@pytest.mark.parametrize("command", [command.strip() for command in REDIS_COMMANDS.split(",")])
+def test_redis_commands_that_depend_on_absence_fail(port, command):
+    with nothing_written(port):
+        reply = port.connect()(command)
+    assert isinstance(reply, Error)
+    assert reply.startswith("TRYAGAIN")
+    assert REMEDY in reply
+
+
+def test_redis_serves_values_and_unconditional_writes(port):
+    redis = port.connect()
+    assert redis.pipeline("GET k", "HGET h f", "SETNX k 2", "SET r v", "DEL r r") == [b"1", b"1", 0, "OK", 1]
+    assert redis.pipeline("INCR n", "HINCRBY h2 n 1", "SADD s2 m", "EXPIRE s2 600") == [1, 1, 1, 1]
+    assert b"redis_version" in redis("INFO")
+
+
+def test_a_redis_transaction_runs_entirely_or_not_at_all(port):
+    redis = port.connect()
+    for command in ("SET x v NX", "DEL h", "GET x", "HGETALL h", "DBSIZE"):
+        with nothing_written(port):
+            assert redis.pipeline("MULTI", "INCR t", command, "EXEC")[-1].startswith("TRYAGAIN")
+    commands = ("HSET th f v", "EXPIRE th 600", "INCR t", "DEL t", "GET t", "GET k")
+    assert redis.pipeline("MULTI", *commands, "EXEC")[-1] == [1, 1, 1, 1, None, b"1"]
+    assert redis("GET x").startswith("TRYAGAIN")
+
+
+def test_an_embedded_node_follows_the_rule(incomplete):
+    async def run():
+        async with Node(peer_listen="127.0.0.1:0") as node:
+            incomplete.append(node._node.replica)
+            await node.set("k", 1)
+            assert await node.get("k") == 1
+            for call in (
+                node.get("x"),
+                node.set("x", 1, if_absent=True),
+                node.count(),
+                node.delete_prefix("k"),
+                node.batch().get("x").run(),
+                anext(node.list()),
+                anext(node.watch()),
+            ):
+                with pytest.raises(Unavailable, match=REMEDY):
+                    await call
+
+    asyncio.run(run())
+
+
+def test_becoming_incomplete_ends_watches_and_drops_cached_misses(incomplete):
+    with redis_port() as port, urlopen(f"{url_of(port)}/v1/kv?watch", timeout=TIMEOUT_S) as stream:
+        assert json.loads(stream.readline())["event"] == "present"
+        until(lambda: port.http.get("/v1/kv/x") and port.node.read_cache.hit_count, "the miss is cached")
+        incomplete.append(port.node.replica)
+        port.http.put("/v1/kv/k", b"1")
+        assert port.http.get("/v1/kv/x").status == 503
+        assert port.connect()("GET x").startswith("TRYAGAIN")
+        assert [json.loads(line)["problem"]["type"] for line in stream] == ["/problems/incomplete"]
+
+
+def test_clients_fail_over_to_a_complete_node(port, tmp_path):
+    def followed(kv):
+        with kv.follow("") as values:
+            return values["x"]
+
+    with redis_port("n2") as complete:
+        urls = f"{url_of(port)},{url_of(complete)}"
+        complete.http.put("/v1/kv/x", b"1", Content_Type="application/json")
+        assert main(["export", "--to", str(tmp_path / "keys"), "--url", urls]) == ExitCode.OK
+        assert json.loads((tmp_path / "keys").read_text())["key"] == "x"
+        for call in (
+            lambda kv: kv.get("x"),
+            lambda kv: kv.count(),
+            lambda kv: kv.batch().get("x").run()[0],
+            followed,
+            lambda kv: kv.delete_prefix("x"),
+        ):
+            with Client(urls) as kv:
+                assert call(kv) == 1
+
+
+@pytest.mark.parametrize(
+    "command", ["get x", "get --prefix k", "list", "history k", "delete --prefix k --yes"]
+)
+def test_commands_name_the_remedy(port, command, capsys):
+    assert main([*command.split(), "--url", url_of(port)]) == ExitCode.UNHEALTHY
+    assert REMEDY in capsys.readouterr().err
+
+
+def test_saving_needs_allow_partial_and_comparing_fails(port, tmp_path):
+    def run(*words):
+        return main([*map(str, words), "--url", url_of(port)])
+
+    backup, export = tmp_path / "backup", tmp_path / "export"
+    for command in (("backup", backup), ("export", "--to", export)):
+        assert (run(*command), run(*command, "--allow-partial")) == (ExitCode.UNHEALTHY, ExitCode.OK)
+    assert {json.loads(line)["key"] for line in export.read_text().splitlines()} >= {"k", "h", "s"}
+    with nothing_written(port):
+        assert run("restore", backup, "--rewind", "--allow-partial") == ExitCode.UNHEALTHY
+        assert run("diff", export) == ExitCode.UNHEALTHY
+
+
+@pytest.mark.long
+def test_a_watch_command_waits_until_the_copy_is_declared_complete(tmp_path):
+    with redirect_stderr(StringIO()) as stderr, interrupted(tmp_path) as port, ThreadPoolExecutor(1) as pool:
+        events = follow(CommandClient(url_of(port)), "/v1/kv?watch")
+        first = pool.submit(next, events)
+        try:
+            until(lambda: REMEDY in stderr.getvalue(), "the watch reports the cause")
+            assert not first.done()
+        finally:
+            assert main(["declare-complete", "--url", url_of(port)]) == ExitCode.OK
+        assert first.result(TIMEOUT_S)["key"] == "k"
+        events.close()
+        assert port.http.call("POST", "/v1/cluster/declare-complete").json()["was_incomplete"] is False
+    with redis_port(data_dir=tmp_path) as port:
+        assert port.http.get("/v1/kv/x").status == 404
+
+
+def test_serve_incomplete_reports_missing_keys_as_absent(tmp_path):
+    with interrupted(tmp_path, serve_incomplete=True) as port:
+        assert port.http.get("/v1/kv/x").status == 404
+        assert port.http.get("/v1/kv?watch&wait=0").json()["present"]
+        assert port.connect().pipeline("GET x", "SETNX x 1", "DBSIZE") == [None, 1, 4]
+        assert port.http.get("/v1/backup").status == 503
