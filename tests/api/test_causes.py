@@ -61,7 +61,7 @@ def test_every_problem_has_a_cause() -> None:
 def test_every_header_and_parameter_is_on_the_page_and_no_other() -> None:
     shown = rows(section(PAGE, "Headers")) + rows(section(PAGE, "Query parameters"))
     listed = {name for row in shown for name in NAME.findall(row[0])}
-    in_paths, for_operators = {"key", "name", "node", "dot"}, {"metric", "after", "allow-partial"}
+    in_paths, for_operators = {"key", "name", "node", "dot"}, {"metric", "after", "drain"}
     assert listed - OF_HTTP == {*HEADERS, *PARAMETERS} - OF_HTTP - FOR_BROWSERS - in_paths - for_operators
     assert all(f"`{metric}`" in section(OPERATORS_PAGE, "Aggregates") for metric in METRICS)
 
