@@ -32,14 +32,14 @@ class Filter:
     kinds: tuple[Kind, ...]
     prefix: bytes
     search: str
-    separator: bytes
+    separators: tuple[bytes, ...]
     only_counters: bool
     only_conflicts: bool
 
     def folder_of(self, name: bytes) -> bytes:
         """The folder that stands for ``name`` in the listing; empty if the key is listed itself."""
-        at = name.find(self.separator, len(self.prefix)) if self.separator else -1
-        return name[: at + len(self.separator)] if at >= 0 else b""
+        ends = (at + len(one) for one in self.separators if (at := name.find(one, len(self.prefix))) >= 0)
+        return name[: min(ends, default=0)]
 
 
 class Page(NamedTuple):

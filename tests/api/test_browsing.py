@@ -187,3 +187,11 @@ def test_an_account_learns_nothing_about_keys_that_it_may_not_read() -> None:
 )
 def test_a_malformed_request_is_rejected(node: Served, query: str, problem: str) -> None:
     assert node.get(f"/v1/keys?{query}").problem == problem
+
+
+def test_a_folder_ends_at_the_first_of_several_separators(node: Served) -> None:
+    store(node, *(line("kv", name) for name in ("a/b:c", "a:b/c", "a:d", "e/:f")))
+    assert names(node, separators="/:", limit=1) == [("a/", "folder"), ("a:", "folder"), ("e/", "folder")]
+    assert names(node, separators="/:", prefix="a:") == [("a:b/", "folder"), ("a:d", "kv")]
+    assert names(node, separator="/:", prefix="e") == [("e/:", "folder")]
+    assert node.get("/v1/keys?separators=123456789").problem == "bad-parameter"

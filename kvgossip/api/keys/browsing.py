@@ -10,7 +10,8 @@ from kvgossip.model.rights import Act
 from kvgossip.service.browsing import COUNTER, Filter, browse
 from kvgossip.service.caller import Caller
 
-PARAMETERS = ("prefix", "search", "kind", "conflicts", "separator", "limit", "cursor")
+PARAMETERS = ("prefix", "search", "kind", "conflicts", "separator", "separators", "limit", "cursor")
+SEPARATORS_MAX = 8
 KINDS = {**{kind.name.lower(): kind for kind in OF_CLIENTS}, COUNTER: Kind.KV}
 """The values of ``kind``, and where such keys are stored."""
 
@@ -26,8 +27,17 @@ async def get(caller: Caller, request: Request, _: Key, query: Query) -> Answer:
         kinds=tuple(one for one in kinds if one is Kind.MV or not only_conflicts),
         prefix=prefix,
         search=query.get("search", "").casefold(),
-        separator=query.get("separator", "").encode(),
+        separators=_read_separators(query),
         only_counters=kind == COUNTER,
         only_conflicts=only_conflicts,
     )
     return json_line((await browse(caller, wanted, read_limit(query), query.get("cursor")))._asdict())
+
+
+def _read_separators(query: Query) -> tuple[bytes, ...]:
+    """The whole of ``separator``, and each character of ``separators``."""
+    characters = query.get("separators", "")
+    if len(characters) > SEPARATORS_MAX:
+        detail = f"separators takes at most {SEPARATORS_MAX} characters, as in separators=/:"
+        raise ProblemError(Problem.BAD_PARAMETER, detail)
+    return tuple(one.encode() for one in (query.get("separator", ""), *characters) if one)

@@ -2,6 +2,8 @@
 // The list of keys: one folder, or the results of a search, read page by page from `/v1/keys`.
 // A *view* says what is listed: `filter` (a key of `FILTERS`), `prefix` and `search`.
 
+/** Each of these characters ends a folder name. The colon is the convention of Redis clients. */
+const SEPARATORS = "/:";
 const PAGE_KEYS = 200;
 const LIST_KEYS_MAX = 1000;
 /** Each request scans a bounded part of the keys. After this many, the reader decides whether to go on. */
@@ -20,7 +22,9 @@ const FILTERS = {
 
 const viewLink = ({ filter, prefix, search }) => `#/keys/${filter}/${encodeURIComponent(prefix)}${search && `/${encodeURIComponent(search)}`}`;
 const keyLink = (kind, name) => `#/key/${kind === "counter" ? "kv" : kind}/${encodeURIComponent(name)}`;
-const folderOf = (name) => name.slice(0, name.lastIndexOf("/") + 1);
+/** The folders on the path to a name, each with its separator. */
+const foldersOf = (name) => name.match(new RegExp(`[^${SEPARATORS}]*[${SEPARATORS}]`, "gy")) ?? [];
+const folderOf = (name) => foldersOf(name).join("");
 const isFlat = (view) => view.search !== "" || view.filter === "conflicts" || view.filter === "deleted";
 
 /** The panel with the keys of `view`. `reload` reads them anew, and `choose` marks the row with a link. */
@@ -76,7 +80,7 @@ function keyList(view) {
 
 /** Up to `wanted` keys after `from`, which is what an earlier call returned, or null. */
 async function readKeys(view, from, wanted, isWanted) {
-  const query = `prefix=${encodeURIComponent(view.prefix)}&search=${encodeURIComponent(view.search)}${FILTERS[view.filter].query}${isFlat(view) ? "" : "&separator=/"}`;
+  const query = `prefix=${encodeURIComponent(view.prefix)}&search=${encodeURIComponent(view.search)}${FILTERS[view.filter].query}${isFlat(view) ? "" : `&separators=${SEPARATORS}`}`;
   const found = { items: [], cursor: from?.cursor ?? "", scanned: from?.scanned ?? 0, nextKey: null };
   for (let requests = 0; requests < REQUESTS_MAX && found.cursor !== null && found.items.length < wanted && isWanted(); requests += 1) {
     const page = await askJson(`/v1/keys?${query}&limit=${wanted - found.items.length}&cursor=${found.cursor}`, { patienceMs: 20_000 });
@@ -120,15 +124,16 @@ function withMatch(name, search) {
 
 /** The path to the folder that is shown. */
 function crumbs(view) {
-  const parts = view.prefix.split("/");
-  const rest = parts.pop();
+  const parts = foldersOf(view.prefix);
+  const rest = view.prefix.slice(parts.join("").length);
+  const separator = (depth) => el("span", {}, parts[depth - 1]?.at(-1) ?? "/");
   const crumb = (text, depth) => {
-    const prefix = parts.slice(0, depth).map((part) => `${part}/`).join("");
+    const prefix = parts.slice(0, depth).join("");
     return el("a", { href: viewLink({ ...view, prefix, search: "" }), "aria-current": prefix === view.prefix && "location" }, text);
   };
   return el("nav", { class: "head crumbs", "aria-label": "Folder" },
-    crumb("All keys", 0), parts.map((part, index) => [el("span", {}, "/"), crumb(named(part || "(empty)"), index + 1)]),
-    rest && [el("span", {}, "/"), el("span", { "aria-current": "location" }, named(rest), "…")]);
+    crumb("All keys", 0), parts.map((part, index) => [separator(index), crumb(named(part.slice(0, -1) || "(empty)"), index + 1)]),
+    rest && [separator(parts.length), el("span", { "aria-current": "location" }, named(rest), "…")]);
 }
 
 /** The list is one stop of the Tab key, and the arrow keys move within it. */

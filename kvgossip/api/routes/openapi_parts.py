@@ -172,6 +172,9 @@ PARAMETERS: Mapping[str, Json] = {
         "List one level of the hierarchy, like a directory. On `/v1/kv` and `/v1/mv` it requires `keys`",
         _STRING,
     ),
+    "separators": _query(
+        "separators", "Like `separator`, but each of up to 8 characters ends a level", _STRING
+    ),
     "put": _query("put", "The number of keys that the rewind wrote", {"type": "integer", "minimum": 0}),
     "deleted": _query(
         "deleted", "The number of keys that the rewind deleted", {"type": "integer", "minimum": 0}

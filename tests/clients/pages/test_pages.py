@@ -428,6 +428,18 @@ def test_one_list_has_all_types_with_size_and_ttl(tab: Tab, shop: Served) -> Non
     lists(tab, "visits")
 
 
+def test_keys_are_grouped_at_colons_and_slashes(tab: Tab, shop: Served) -> None:
+    for name in ("user:1:profile", "user:1:files/a", "user:2:profile"):
+        shop.put(f"/v1/kv/{name}", b"x")
+    tab.open(page(shop, "#/keys"))
+    tab.shows("2 folders, 5 keys")
+    tab.open(page(shop, key_screen("user:1:profile")))
+    lists(tab, "files/", "profile")
+    assert tab.run("document.querySelector('.crumbs').textContent") == "All keys/user:1"
+    tab.click("user")
+    lists(tab, "1:", "2:")
+
+
 def test_a_search_finds_any_part_of_a_name_and_stays_when_a_key_is_chosen(tab: Tab, shop: Served) -> None:
     tab.open(page(shop, "#/keys"))
     tab.type("Search keys", "DARK")
