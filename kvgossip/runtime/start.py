@@ -192,6 +192,7 @@ def make_replica(
         place=_place(settings, peer),
         announces_visible=settings.trace is not None,
         announces_arrivals=settings.allow_faults,
+        serves_incomplete=settings.serve_incomplete,
         wait_for_seeds_ms=round(1_000 * (settings.wait_for_seeds or 0)) if settings.seeds else 0,
     )
     replica = Replica(
