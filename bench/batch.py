@@ -15,7 +15,7 @@ from random import Random
 from bench.environment import Figures, write_result
 from bench.filled import KEY_BYTES, VALUE_BYTES, fill_directory, name_of
 from bench.peer_servers import GENERATOR_CORE, SERVER_CORE
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 CONNECTIONS = 4
 LINES = 1_000

@@ -4,7 +4,7 @@ from compileall import compile_dir
 from functools import cache
 from pathlib import Path
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 
 
 @cache

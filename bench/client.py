@@ -30,7 +30,7 @@ from bench.environment import Figures, write_result
 from bench.peer_servers import GENERATOR_CORE, SERVER_CORE
 from bench.sets import redis
 from kvgossip import AsyncClient, Client, Node
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 
 TARGETS = {"get_to_redis": 1.0, "set_to_redis": 1.0}
 PACKAGES = ("redis", "hiredis")

@@ -21,7 +21,7 @@ from bench.comparison.workload import Load
 from bench.environment import write_result
 from bench.filled import VALUE_BYTES
 from bench.peer_servers import choose_servers, running, start_kvgossip, versions
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 
 COMPARED_NODES_MAX = 7
 """A larger cluster is measured without the other servers."""

@@ -14,7 +14,7 @@ import time
 from bench.environment import Figures, write_result
 from bench.http_load import Connection, connections
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 NODES = 3
 WRITERS_A_NODE = 4

@@ -18,7 +18,7 @@ from bench.environment import write_result
 from bench.largest_requests import LIVE, TOMBSTONES, VALUE, WATCHERS, Case, cases, fill
 from bench.loop_meter import Meter
 from kvgossip.api.routes.table import TABLE, find_place
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 
 STALL_MS_MAX = 100.0
 IDLE_MS = 6.0

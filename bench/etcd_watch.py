@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from tempfile import TemporaryDirectory
 
 from bench.http_load import at_rate, connections
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 
 MEMBERS = 3
 READY_S = 30.0

@@ -12,10 +12,10 @@ from random import Random
 
 from bench.environment import Figures, write_result
 from kvgossip.config import Tuning
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import Write
-from kvgossip.sim.world.instant import InstantCluster, Node
+from kvgossip.node.write_path.operations import Write
+from kvgossip.sim.world.instant_cluster import InstantCluster, Node
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 

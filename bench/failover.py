@@ -16,7 +16,7 @@ from threading import Event
 
 from bench.environment import Figures, write_result
 from kvgossip import Client, RequestError, TooFewCopies
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 THREADS = 4
 BEFORE_S = 0.5

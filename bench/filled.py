@@ -10,22 +10,22 @@ from collections.abc import Callable
 from contextlib import closing
 from random import Random
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
-from kvgossip.model.clock import NodeClock
+from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock, encode_entry
-from kvgossip.model.frontier import FIRST
+from kvgossip.model.encoding.entries import encode_clock, encode_entry
+from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.stamp import Stamp, stamp_at
-from kvgossip.model.value import Value
-from kvgossip.node.frontiers import META_FRONTIER
-from kvgossip.node.members.kinship import META_CLUSTER
-from kvgossip.node.writing.clock_record import META_CLOCK
-from kvgossip.store.base import Batch, RowChange
+from kvgossip.node.gc.horizon_state import META_FRONTIER
+from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.write_path.clock_record import META_CLOCK
+from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.rocks.store import RocksStore
 
 KEY_BYTES = 20

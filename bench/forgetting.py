@@ -17,7 +17,7 @@ from bench.environment import Figures, write_result
 from bench.filled import VALUE_BYTES, name_of
 from bench.http_load import Connection, at_rate, connections
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 TARGETS = {"get_p99_ms": 20.0, "forgotten_s": 300.0, "disk_left_share": 0.1}
 LINES = 1_000

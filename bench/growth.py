@@ -24,10 +24,10 @@ from bench.environment import RESULTS, Figures, write_result
 from bench.filled import VALUE_BYTES, fill, key_of
 from bench.merge import SECRET, Pair
 from kvgossip.config import Tuning
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import Write
-from kvgossip.store.merkle import TOP_BITS
+from kvgossip.node.write_path.operations import Write
+from kvgossip.store.merkle_tree import TOP_BITS
 from kvgossip.store.rocks.store import RocksStore
 
 SIZES = [10_000, 100_000, 1_000_000]

@@ -21,7 +21,7 @@ from bench.comparison.workload import Get, Load, Put, PutMany, initial_writes
 from bench.environment import Figures, write_result
 from bench.filled import VALUE_BYTES, name_of
 from bench.peer_servers import GENERATOR_CORE, Deployment, start_kvgossip
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.model.history.policy import VERSIONS_DEFAULT
 
 TARGETS_MIN = {

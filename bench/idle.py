@@ -13,7 +13,7 @@ from pathlib import Path
 from bench.checkout import use_checkout
 from bench.environment import Figures, write_result
 from bench.namespaces import Network, network
-from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import ClusterError, LocalCluster, NodeProcess
 
 FEW = 8
 TOGETHER = 2

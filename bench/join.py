@@ -16,7 +16,7 @@ from bench.environment import Figures, write_result
 from bench.filled import fill_directory, name_of
 from bench.http_load import Connection, at_rate, connections
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 TARGETS = {"complete_s": 20.0, "source_get_p99_ms": 10.0}
 GET_RATE_HZ = 200.0

@@ -9,9 +9,9 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from kvgossip.api.batches.batch import LINE_BYTES_MAX
+from kvgossip.api.batches.handler import LINE_BYTES_MAX
 from kvgossip.api.collections.bulk import CHANGES_MAX
-from kvgossip.api.port.head_parser import HEADER_BYTES_MAX
+from kvgossip.api.http_server.head_parser import HEADER_BYTES_MAX
 from kvgossip.config import ENTRY_BYTES_MAX, KEY_BYTES_MAX, SIBLINGS_MAX, VALUE_BYTES_MAX
 from kvgossip.model.history.policy import VERSIONS_MAX
 

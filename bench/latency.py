@@ -26,7 +26,7 @@ from bench.open_loop import Flow, run_flows
 from bench.peer_servers import GENERATOR_CORE, SERVER_CORE
 from bench.wrk import CONNECTIONS, max_rate
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 SLOW_SYNC_MS = 20
 RELAXED_PAUSE_S = 0.0007

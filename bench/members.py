@@ -13,7 +13,7 @@ from http.client import HTTPConnection, HTTPException
 from bench.environment import Figures, write_result
 from bench.idle import rest
 from bench.namespaces import network
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 TARGETS = {
     "idle_bytes_per_s": 1_500.0,

@@ -13,7 +13,7 @@ import time
 from bench.environment import Figures, write_result
 from bench.filled import KEY_BYTES, VALUE_BYTES, fill_directory, name_of
 from bench.http_load import load_keys
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 
 PUT_ENTRIES = 100_000
 START_TIMEOUT_S = 120.0

@@ -17,12 +17,12 @@ from random import Random
 from bench.environment import Figures, write_result
 from bench.filled import KEY_BYTES, VALUE_BYTES, WALL_MS, entry_of, fill, key_of
 from kvgossip.config import Tuning
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address, StartNumber
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.node.contract.effects import Commit, Now, Send
-from kvgossip.node.contract.identity import NodeProfile
+from kvgossip.node.interface.effects import Commit, Now, Send
+from kvgossip.node.interface.identity import NodeProfile
 from kvgossip.node.replica import Replica
-from kvgossip.runtime.loop import freeze_what_started
+from kvgossip.runtime.event_loop import freeze_what_started
 from kvgossip.store.rocks.store import RocksStore
 from kvgossip.wire import codec
 from kvgossip.wire.messages import Carried, RumorPush

@@ -8,7 +8,7 @@ from tempfile import TemporaryDirectory
 from bench.environment import Figures, write_result
 from bench.filled import fill_directory
 from bench.idle import wait_calm
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from tests.clients.tab import Tab, open_tab
 
 SCREENS = {"cluster": "#/cluster", "changes": "#/changes"}

@@ -20,12 +20,12 @@ from typing import Any
 from bench.environment import Figures, Series, write_points, write_result
 from bench.testbed import MODES, Testbed, start_testbed
 from kvgossip.cli.bench.experiment import Cluster, Outcome, Plan, run_experiment
-from kvgossip.cli.bench.figures import figures_of
 from kvgossip.cli.bench.load import percentile
 from kvgossip.cli.bench.node_client import clients_of, close_all
 from kvgossip.cli.bench.progress import Progress
+from kvgossip.cli.bench.result import figures_of
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 
 TARGETS = {"converged_s": 1.5, "client_errors": 0.0}
 TARGET_OF_MANY = {"payload_ratio": 2.0, "read_p99_ms": 25.0, "heal_read_p99_ms": 25.0}

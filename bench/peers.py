@@ -39,7 +39,7 @@ from bench.filled import VALUE_BYTES, fill_directory, name_of
 from bench.peer_servers import GENERATOR_CORE, Deployment, choose_servers, running, start_kvgossip, versions
 from bench.report import main as write_tables
 from kvgossip import Client
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 TARGETS_MAX = {"get_cpu_to_redis": 1.0}
 TARGETS_MIN = {

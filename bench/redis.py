@@ -26,7 +26,7 @@ from bench.peer_servers import (
     versions,
 )
 from bench.report import main as write_tables
-from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
+from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 
 PIPELINE_DEPTH = 16
 TARGETS_MIN = {

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from bench.environment import Figures, write_result
 from bench.filled import fill_directory, name_of
 from bench.http_load import load_keys
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 CHANGES = 1_000
 

@@ -23,7 +23,7 @@ import msgpack
 from bench.environment import Figures, write_result
 from bench.http_load import at_rate
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 
 PAYLOAD_BYTES = 100
 STARTS_AT_ONCE = 5

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.environment import Figures, write_result
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess, free_addresses
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
 
 FILLED_AT_ONCE = 1_000
 SMALL = 1_000

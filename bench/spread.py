@@ -19,7 +19,7 @@ from pathlib import Path
 from bench.environment import Figures, write_points, write_result
 from bench.http_load import Connection, at_rate, connections
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.config import RumorTargets, Tuning
 
 POLLED_EVERY = 100

@@ -25,7 +25,7 @@ from bench.join import wait_equal
 from bench.open_loop import Flow, run_flows
 from bench.peer_servers import GENERATOR_CORE, SERVER_CORE
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 HOLD_S_MAX = 0.02
 PROBE_HZ = 200.0

@@ -6,7 +6,7 @@ import sys
 import time
 
 from bench.environment import Figures, write_result
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 
 TARGETS = {"put_s": 0.15, "get_s": 0.15}
 

@@ -16,7 +16,7 @@ from urllib.request import Request, urlopen
 
 from bench.checkout import use_checkout
 from bench.namespaces import Network, network
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from tests.docker.cluster import NODES, Cluster, wait_until
 from tests.docker.engine import build_image, run
 

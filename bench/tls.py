@@ -19,7 +19,7 @@ from bench.environment import Figures, write_result
 from bench.http_load import Connection
 from bench.wrk import CONNECTIONS, max_rate
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from tests.security.certificates import write_certificate
 
 VALUE_BYTES = 100

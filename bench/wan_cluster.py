@@ -18,7 +18,7 @@ from bench.checkout import use_checkout
 from bench.filled import fill_directory, name_of, record_cluster
 from bench.sites import Sites
 from bench.wan_rows import Row
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 MARKER = "updated_at"
 """Occurs exactly once in each value that ``make_record`` returns."""

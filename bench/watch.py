@@ -16,7 +16,7 @@ from bench.etcd_watch import etcd_members
 from bench.etcd_watch import time_events as time_etcd_events
 from bench.http_load import REQUEST_TIMEOUT_S, Answer, Connection, at_rate, connections, load_keys
 from kvgossip.cli.bench.load import percentile
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 
 TARGETS = {
     "event_p50_ms": 10.0,

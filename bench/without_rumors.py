@@ -7,8 +7,8 @@ import sys
 
 from kvgossip.cli.main import main
 from kvgossip.model.ids import Address
-from kvgossip.node.contract.effects import Lane
-from kvgossip.runtime.links.transport import Transport
+from kvgossip.node.interface.effects import Lane
+from kvgossip.runtime.transport.transport import Transport
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 

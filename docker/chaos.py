@@ -20,15 +20,15 @@ import sys
 from itertools import count, islice
 from pathlib import Path
 
+from kvgossip.cli.bench.existing_cluster import running_nodes
 from kvgossip.cli.bench.experiment import Plan, run_experiment
 from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
 from kvgossip.cli.bench.progress import Progress
-from kvgossip.cli.bench.running_nodes import running_nodes
 from kvgossip.cli.bench.tasks import run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client.errors import SettingError
-from kvgossip.client.nodes.access import Access, Names, find_token
+from kvgossip.client.nodes.credentials import Access, Names, find_token
 
 CONVERGE_TIMEOUT_S = 60.0
 KEYS = 60

@@ -2,7 +2,7 @@
 
     app.session_interface = Sessions(Client("http://n1:7700,http://n2:7700"))
 
-``kvgossip.client.visitor`` describes the cookie and what makes a logout final. Cookies and ``Vary`` follow
+``kvgossip.client.web_session`` describes the cookie and what makes a logout final. Cookies and ``Vary`` follow
 Flask's ``SecureCookieSessionInterface``, with three additions:
 
 * A session is loaded on first use, so a request that does not use it needs no node.
@@ -27,9 +27,9 @@ from kvgossip.client.client import Client
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import NotReached, Unavailable
-from kvgossip.client.retrying import clamp_ttl
+from kvgossip.client.retry import clamp_ttl
 from kvgossip.client.values import JSON
-from kvgossip.client.visitor import Visitor, hash_id, split_cookie
+from kvgossip.client.web_session import Visitor, hash_id, split_cookie
 
 RENEW_SHARE = 0.1
 """A non-permanent session that is only read gets a new TTL after this share of its TTL has passed."""

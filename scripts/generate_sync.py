@@ -31,7 +31,7 @@ SOURCES: dict[str, dict[str, str]] = {
         "Iterable[Any] | AsyncIterable[Any]": "Iterable[Any]",
         "[item async for item in operand] if isinstance(operand, AsyncIterable) else operand": "operand",
     },
-    "kvgossip/client/following/async_watching.py": {},
+    "kvgossip/client/following/async_watch_loop.py": {},
     "kvgossip/client/history/async_handle.py": {},
 }
 """Each source, with the passages whose synchronous version does not follow from ``RULES``."""

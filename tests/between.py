@@ -11,9 +11,9 @@ from typing import Self
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.security.certificate import Certificate
-from kvgossip.security.door import TLS_FIRST_BYTE
-from kvgossip.security.own_certificate import make_certificate
+from kvgossip.security.tls.acceptor import TLS_FIRST_BYTE
+from kvgossip.security.tls.certificate import Certificate
+from kvgossip.security.tls.self_signed import make_certificate
 
 CHUNK_BYTES = 65_536
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.runtime.loop import freeze_what_started, without_collections
+from kvgossip.runtime.event_loop import freeze_what_started, without_collections
 from tests.isolation import clear_settings, closed_default_ports
 from tests.suites import mark_unsampled_cases
 

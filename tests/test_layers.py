@@ -112,7 +112,7 @@ def imports_of(path: Path) -> list[tuple[str, list[str]]]:
     return found
 
 
-FILES = sorted(p for p in PACKAGE.rglob("*.py") if p.parent != PACKAGE or p.stem in ("errors", "config"))
+FILES = sorted(p for p in PACKAGE.rglob("*.py") if p.parent != PACKAGE or p.stem in LAYERS)
 
 
 def imports_in(layer: str) -> list[tuple[Path, str, list[str]]]:
@@ -160,7 +160,7 @@ HANDLERS = (
     "api/collections",
     "api/batches",
     "api/history",
-    "api/short_path.py",
+    "api/fast_path.py",
     "api/routes/adapters.py",
 )
 OF_THE_REPLICA = {"replica", "key_feed", "begin_put", "begin_delete", "begin_writes", "change"}

@@ -22,9 +22,9 @@ PART = re.compile(r"\{(\d+)\}")
 SAFE = {
     "cli/host/account.py": {"word"},
     "cli/host/certificate_folder.py": {"cert", "key", "ca", "url"},
-    "runtime/start.py": {"place"},
-    "security/accounts_file.py": {"word"},
-    "security/certificate.py": {"tool"},
+    "runtime/startup.py": {"place"},
+    "security/auth/accounts_file.py": {"word"},
+    "security/tls/certificate.py": {"tool"},
 }
 """Variables that hold a constant, or were quoted before."""
 AWKWARD = "it's $(a b)"
@@ -59,7 +59,7 @@ def test_messages_quote_what_they_put_into_a_command() -> None:
 
 
 def test_pages_quote_what_they_put_into_a_command() -> None:
-    scripts = "".join(path.read_text() for path in (PACKAGE / "api/pages").glob("*.js"))
+    scripts = "".join(path.read_text() for path in (PACKAGE / "api/ui").glob("*.js"))
     urls = re.findall(r"command\(`kvgossip .*?--url (\S+)", scripts)
     assert len(urls) == scripts.count("command(`") > 0
     assert all(url.startswith("${quoted(") for url in urls)

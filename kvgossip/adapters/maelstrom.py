@@ -19,7 +19,7 @@ from typing import Any
 from kvgossip.adapters.maelstrom_node import MaelstromNode, Message
 from kvgossip.adapters.workloads import WORKLOADS
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
-from kvgossip.node.contract.effects import Now
+from kvgossip.node.interface.effects import Now
 
 READ_BYTES = 1 << 16
 _KINDS: dict[type, Callable[[str], object]] = {

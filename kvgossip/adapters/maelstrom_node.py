@@ -10,14 +10,14 @@ from random import Random
 
 from kvgossip.adapters.workloads import BadRequestError, Body, Json, Put, make_workload
 from kvgossip.config import Tuning
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.ids import Address, Key, StartNumber
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.node.contract.effects import Commit, Done, Event, Notify, Now, Send
-from kvgossip.node.contract.identity import NodeProfile
-from kvgossip.node.contract.results import Outcomes, Ticket, Written
+from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send
+from kvgossip.node.interface.identity import NodeProfile
+from kvgossip.node.interface.results import Outcomes, Ticket, Written
 from kvgossip.node.replica import Replica
-from kvgossip.node.writing.changes import Write
+from kvgossip.node.write_path.operations import Write
 from kvgossip.store.memory import MemoryStore
 
 FRAME = "kvgossip"

@@ -1,20 +1,20 @@
 """Answers a GET of a hot ``kv`` key from the read cache, as soon as it arrives and without parsing it.
 
 Responses are stored by request line. A hit needs bytes that are exactly such a line, followed by headers that
-were parsed before and that leave the response unchanged. The fast path (``api/short_path.py``) fills the
+were parsed before and that leave the response unchanged. The fast path (``api/fast_path.py``) fills the
 cache and answers the misses, so a hit equals its response byte for byte.
 """
 
 from collections.abc import Callable
 from time import time
 
-from kvgossip.api.http.answer import date
 from kvgossip.api.http.head import PlainHead
-from kvgossip.api.port.head_parser import END
-from kvgossip.api.port.heads import HEADS_KEPT_MAX, Heads
+from kvgossip.api.http.response import date
+from kvgossip.api.http_server.head_parser import END
+from kvgossip.api.http_server.header_validation import HEADS_KEPT_MAX, Heads
 from kvgossip.api.session import HEADER
-from kvgossip.node.reading.view import View
-from kvgossip.node.writing.changes import NO_CONDITION
+from kvgossip.node.read_path.view import View
+from kvgossip.node.write_path.operations import NO_CONDITION
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.read_cache import Cached
 from kvgossip.service.cached_reads import is_cacheable, take_hit

@@ -7,13 +7,13 @@ for longest is closed, and a new client is refused only if each was in use a mom
 import asyncio
 from operator import attrgetter
 
+from kvgossip.api.fast_path import ShortPath
 from kvgossip.api.http.keep_alive import closing_time_s
-from kvgossip.api.port import connection
-from kvgossip.api.port.connection import Connection
-from kvgossip.api.port.heads import Heads
+from kvgossip.api.http_server import connection
+from kvgossip.api.http_server.connection import Connection
+from kvgossip.api.http_server.header_validation import Heads
 from kvgossip.api.router import Router
-from kvgossip.api.short_path import ShortPath
-from kvgossip.runtime.listening.listener import LAST_LINGER_S, RECLAIM_AFTER_S, watches_max
+from kvgossip.runtime.listeners.listener import LAST_LINGER_S, RECLAIM_AFTER_S, watches_max
 from kvgossip.runtime.node import Node
 from kvgossip.service.service import Service
 

@@ -7,20 +7,20 @@ become problem documents here.
 from typing import NoReturn
 
 from kvgossip.api.access import ACT_DETAILS, REFUSALS, authenticate, permit_of
-from kvgossip.api.habits import advise_on_path
-from kvgossip.api.http.answer import Response
+from kvgossip.api.http.allowed_hosts import OwnNames
+from kvgossip.api.http.cors import READING, answer_preflight, check_name, check_page
 from kvgossip.api.http.errors import drop_tracebacks, problem_of
-from kvgossip.api.http.http_method import check_method
-from kvgossip.api.http.own_names import OwnNames
+from kvgossip.api.http.finalize import end_request
+from kvgossip.api.http.methods import check_method
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.http.request_end import end_request
+from kvgossip.api.http.response import Response
 from kvgossip.api.http.target import split_target
-from kvgossip.api.http.web_pages import READING, answer_preflight, check_name, check_page
+from kvgossip.api.migration_hints import advise_on_path
 from kvgossip.api.routes.route import NOBODY_ASKS
 from kvgossip.api.routes.table import METHODS, NOWHERE, Place, find_place
 from kvgossip.errors import KvGossipError
-from kvgossip.model.rights import Act
+from kvgossip.model.permissions import Act
 from kvgossip.service.service import Service
 
 METRICS = "/metrics"

@@ -4,7 +4,7 @@ import socket
 
 from kvgossip.api.connections import Connections
 from kvgossip.api.http.problem import Problem, raw_problem
-from kvgossip.runtime.listening.listener import ClientListener, listen
+from kvgossip.runtime.listeners.listener import ClientListener, listen
 from kvgossip.runtime.node import Node
 
 ApiServer = ClientListener

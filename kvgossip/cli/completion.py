@@ -8,7 +8,7 @@ import argparse
 from collections.abc import Iterator
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.flags.command_words import (
+from kvgossip.cli.flags.parser import (
     ALIASES,
     OFFERED_ALIASES,
     completed_commands,

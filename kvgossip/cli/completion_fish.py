@@ -7,7 +7,7 @@ runs equal conditions once.
 import argparse
 from collections.abc import Iterator
 
-from kvgossip.cli.flags.command_words import (
+from kvgossip.cli.flags.parser import (
     ALIASES,
     OFFERED_ALIASES,
     completed_commands,

@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands
-from kvgossip.cli.flags.command_words import ALIASES, choices_of
+from kvgossip.cli.flags.parser import ALIASES, choices_of
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 

@@ -12,7 +12,6 @@ from importlib import import_module
 from io import TextIOWrapper
 
 from kvgossip import __version__
-from kvgossip.cli.flags.command_words import ALIASES, Parser, arranged, check_known
 from kvgossip.cli.flags.configuration import (
     Found,
     Setting,
@@ -24,12 +23,13 @@ from kvgossip.cli.flags.configuration import (
 )
 from kvgossip.cli.flags.help_format import describe
 from kvgossip.cli.flags.nodes import ABOUT_ONE_NODE, FLAGS, Nodes
+from kvgossip.cli.flags.parser import ALIASES, Parser, arranged, check_known
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.stdout import StdoutError, checked_stdout
 from kvgossip.client.errors import RequestError
-from kvgossip.client.nodes.access import TOKEN_VARIABLE, Access, find_token
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, Access, find_token
 from kvgossip.client.nodes.node_url import without_secrets
-from kvgossip.service.release import why_mixed
+from kvgossip.service.version_check import why_mixed
 
 GROUPS = {
     "Keys": {
@@ -40,8 +40,8 @@ GROUPS = {
         "delete": "keys.delete",
         "list": "keys.list_keys",
         "touch": "collections.touch",
-        "watch": "keys.watch",
-        "run": "keys.run",
+        "watch": "watch.watch",
+        "run": "watch.run",
         "trace": "keys.trace",
         "history": "history.command",
         "revert": "history.revert",
@@ -145,7 +145,7 @@ def _run(argv: Sequence[str] | None) -> int:
         if getattr(arguments, "explicit_url", None) is not None:
             arguments.explicit_url = _nodes(arguments, arguments.explicit_url, found)
         if arguments.path[0] in _TAKE_A_PREFIX:
-            from kvgossip.cli.flags.prefixed import warn_of_patterns
+            from kvgossip.cli.flags.key_selection import warn_of_patterns
 
             warn_of_patterns(arguments.prefix)
         code: ExitCode = arguments.run(arguments)
@@ -192,7 +192,7 @@ def _nodes(arguments: argparse.Namespace, url: str, found: Mapping[Setting, Foun
     sources = {setting.key: given.source for setting, given in found.items()}
     ca_file, token_file, certificate = arguments.ca_file, arguments.token_file, None
     if sources.get("url") == "default":
-        from kvgossip.cli.this_machine import node_of
+        from kvgossip.cli.local_node import node_of
 
         here = settings_of_node(arguments, os.environ, OF_A_NODE)
         url, certificate = node_of(here, has_authority=ca_file is not None)

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from shutil import get_terminal_size
 from textwrap import fill
 
-from kvgossip.cli.flags.command_words import ALIASES
+from kvgossip.cli.flags.parser import ALIASES
 
 _HEAD = """\
 

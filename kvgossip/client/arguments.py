@@ -12,9 +12,9 @@ import re
 from datetime import timedelta
 from decimal import Decimal
 
-from kvgossip.client.asking.targets import key_text
 from kvgossip.client.durations import seconds
 from kvgossip.client.errors import InvalidArgument
+from kvgossip.client.http.urls import key_text
 from kvgossip.client.values import encode
 
 ELEMENT_BYTES_MAX = 1_023

@@ -6,18 +6,18 @@ from copy import copy
 from typing import Any, Self, TypeVar
 
 from kvgossip.client import calls, element_calls, listings
-from kvgossip.client.asking.async_asker import AsyncAsker
-from kvgossip.client.asking.request import Call
-from kvgossip.client.asking.session import Session
 from kvgossip.client.async_collections import AsyncCounter, AsyncMap, AsyncNamed, AsyncSet
 from kvgossip.client.async_handles import iterate
 from kvgossip.client.batch import AsyncBatch
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
 from kvgossip.client.following.async_follower import AsyncFollower
-from kvgossip.client.following.async_watching import watch
-from kvgossip.client.following.mirror import Mirror
+from kvgossip.client.following.async_watch_loop import watch
+from kvgossip.client.following.change_tracker import Mirror
 from kvgossip.client.history.async_handle import AsyncHistory
+from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.request import Call
+from kvgossip.client.http.session import Session
 from kvgossip.client.settings import TIMEOUT_S, find_nodes
 
 T = TypeVar("T")

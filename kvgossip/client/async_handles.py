@@ -7,8 +7,8 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, I
 from typing import Any, TypeVar
 
 from kvgossip.client import element_calls, listings, procedures
-from kvgossip.client.asking.request import Call
 from kvgossip.client.durations import Duration
+from kvgossip.client.http.request import Call
 from kvgossip.client.procedures import MISSING, Procedure, joined, send_all
 
 T = TypeVar("T")

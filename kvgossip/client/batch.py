@@ -8,13 +8,13 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvgossip.client.arguments import duration_text
-from kvgossip.client.asking.operation import Operation
-from kvgossip.client.asking.request import Call, Reply, Request, describe_problem, expect
-from kvgossip.client.asking.targets import key_text
 from kvgossip.client.calls import ELEMENT_NAMES
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
 from kvgossip.client.errors import NotReached, Refused, refused
+from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.request import Call, Reply, Request, describe_problem, expect
+from kvgossip.client.http.urls import key_text
 from kvgossip.client.values import encode
 
 T = TypeVar("T")

@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from kvgossip.client.arguments import duration_text, encode_value, ttl_text
-from kvgossip.client.asking.operation import Operation
-from kvgossip.client.asking.request import Call, Reply, Request, expect
-from kvgossip.client.asking.targets import Text, prefix_target, prefix_text, target_of
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Siblings, Written
 from kvgossip.client.errors import InvalidArgument, TooFewCopies
+from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.request import Call, Reply, Request, expect
+from kvgossip.client.http.urls import Text, prefix_target, prefix_text, target_of
 from kvgossip.client.values import BYTES, decode
 
 ELEMENT_NAMES = {"set": "member", "map": "field"}

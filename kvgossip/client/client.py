@@ -8,18 +8,18 @@ from copy import copy
 from typing import Any, Self, TypeVar
 
 from kvgossip.client import calls, element_calls, listings
-from kvgossip.client.asking.asker import Asker
-from kvgossip.client.asking.request import Call
-from kvgossip.client.asking.session import Session
 from kvgossip.client.batch import Batch
 from kvgossip.client.collections import Counter, Map, Named, Set
 from kvgossip.client.durations import Duration, seconds_or_forever
 from kvgossip.client.entry import Change, Entry, Siblings, Written
+from kvgossip.client.following.change_tracker import Mirror
 from kvgossip.client.following.follower import Follower
-from kvgossip.client.following.mirror import Mirror
-from kvgossip.client.following.watching import watch
+from kvgossip.client.following.watch_loop import watch
 from kvgossip.client.handles import iterate
 from kvgossip.client.history.handle import History
+from kvgossip.client.http.pool import Asker
+from kvgossip.client.http.request import Call
+from kvgossip.client.http.session import Session
 from kvgossip.client.settings import TIMEOUT_S, find_nodes
 
 T = TypeVar("T")

@@ -20,14 +20,14 @@ from kvgossip.client.arguments import (
     member_text,
     ttl_text,
 )
-from kvgossip.client.asking.operation import Operation
-from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
-from kvgossip.client.asking.targets import FLAG, Text, key_text, target_of
 from kvgossip.client.batch import Line, batch_call, line_of
 from kvgossip.client.calls import etag_of, read_written, request_of
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry, Written
 from kvgossip.client.errors import Conflict
+from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.request import Call, Reply, Request, expect, number_call
+from kvgossip.client.http.urls import FLAG, Text, key_text, target_of
 
 CHANGES_MAX = 500
 """How many elements one request changes. A node accepts twice as many, in at most 1 MiB."""

@@ -11,9 +11,9 @@ A cursor is a position that every node understands, so a listing continues where
 from collections.abc import Callable, Iterator
 from typing import Any, TypeAlias
 
-from kvgossip.client.asking.operation import Operation
-from kvgossip.client.asking.request import Call, Reply, Request, expect, number_call
-from kvgossip.client.asking.targets import (
+from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.request import Call, Reply, Request, expect, number_call
+from kvgossip.client.http.urls import (
     FLAG,
     RawText,
     Text,

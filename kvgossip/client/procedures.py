@@ -10,9 +10,9 @@ from typing import Any, TypeVar
 
 from kvgossip.client import element_calls, listings
 from kvgossip.client.arguments import field_text
-from kvgossip.client.asking.request import Call
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import Conflict
+from kvgossip.client.http.request import Call
 
 T = TypeVar("T")
 Procedure = Generator[Call[Any], Any, T]

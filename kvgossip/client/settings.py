@@ -4,8 +4,8 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from kvgossip.client.asking.turn import Turn
-from kvgossip.client.nodes.access import TOKEN_VARIABLE, Access, find_token
+from kvgossip.client.http.node_order import Turn
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, Access, find_token
 from kvgossip.client.nodes.node_url import parse_urls
 
 DEFAULT_URL = "http://127.0.0.1:7700"

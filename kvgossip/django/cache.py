@@ -27,7 +27,7 @@ from kvgossip.client.client import Client
 from kvgossip.client.durations import seconds
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import Conflict, NoNode, NotReached, Refused, RequestError, Unavailable
-from kvgossip.client.retrying import (
+from kvgossip.client.retry import (
     OLD_NODE_PROBLEMS,
     add_to_existing,
     clamp_ttl,

@@ -1,6 +1,6 @@
 """Django's session back end: ``SESSION_ENGINE = "kvgossip.django.sessions"``.
 
-``kvgossip.client.visitor`` describes the cookie and what makes a logout final.
+``kvgossip.client.web_session`` describes the cookie and what makes a logout final.
 
 A session is stored as ``django-sessions/sha256.HASH``. Release 0.3.0 used ``django-sessions/ID``, and such a
 session stays there, so that old and new workers share it. An ID ends at the cookie's first dot, in both
@@ -17,9 +17,9 @@ from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, 
 from django.utils.crypto import get_random_string
 
 from kvgossip.client.errors import Conflict
-from kvgossip.client.retrying import clamp_ttl, put_if_absent, version_of
+from kvgossip.client.retry import clamp_ttl, put_if_absent, version_of
 from kvgossip.client.values import TEXT
-from kvgossip.client.visitor import Visitor, hash_id, split_cookie
+from kvgossip.client.web_session import Visitor, hash_id, split_cookie
 from kvgossip.django import client, writes_legacy_format
 
 PREFIX = "django-sessions/"

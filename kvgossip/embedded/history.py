@@ -4,21 +4,21 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
-from kvgossip.client.asking.operation import Operation
 from kvgossip.client.entry import Entry
 from kvgossip.client.history.calls import NO_VALUE_PROBLEMS
 from kvgossip.client.history.results import HistoryPolicy, Reverted, RevertedKey, Version, VersionPage
+from kvgossip.client.http.operation import Operation
+from kvgossip.model.causality.hlc import format_stamp
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Key, Kind, kind_of, make_key, name_of
-from kvgossip.model.stamp import format_stamp
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE
-from kvgossip.node.history import reading
-from kvgossip.node.reading.content_type import shown_type
+from kvgossip.node.history import reader as reading
+from kvgossip.node.read_path.content_type import shown_type
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
 from kvgossip.service.history import policies, revert, versions
-from kvgossip.service.history.times import format_time
+from kvgossip.service.history.parsing import format_time
 
 
 async def run(caller: Caller, operation: Operation) -> Any:

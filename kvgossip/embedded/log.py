@@ -3,8 +3,8 @@
 import logging
 from io import StringIO
 
-from kvgossip.embedded.places import is_scanned
-from kvgossip.runtime.measuring.log import Level, Log
+from kvgossip.embedded.local_discovery import is_scanned
+from kvgossip.runtime.telemetry.log import Level, Log
 
 _LEVELS = {Level.INFO: logging.INFO, Level.WARNING: logging.WARNING, Level.ERROR: logging.ERROR}
 _logger = logging.getLogger("kvgossip.node")

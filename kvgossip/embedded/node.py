@@ -11,31 +11,31 @@ from os import PathLike, getpid
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
-from kvgossip.client.asking.operation import Operation
-from kvgossip.client.asking.request import Call
-from kvgossip.client.asking.session import Session
 from kvgossip.client.async_client import AsyncClient
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import RequestError
+from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.request import Call
+from kvgossip.client.http.session import Session
 from kvgossip.client.settings import TIMEOUT_S
-from kvgossip.embedded import direct
+from kvgossip.embedded import operations as direct
+from kvgossip.embedded.local_discovery import all_seeds, bind_free_port
 from kvgossip.embedded.log import EmbeddedLog
-from kvgossip.embedded.places import all_seeds, bind_free_port
 from kvgossip.embedded.results import entry_of, error_of
-from kvgossip.embedded.watching import DirectWatches, wait_until_ready
+from kvgossip.embedded.watch import DirectWatches, wait_until_ready
 from kvgossip.errors import KvGossipError, TokenError
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.model.member import NODE_NAME_CHARS_MAX
-from kvgossip.ports.client_ports import ClientPorts
+from kvgossip.ports import ClientPorts
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.settings import Settings, default_node_name
 from kvgossip.service import operations
 from kvgossip.service.caller import STALENESS_S_MAX, Caller, parse_seconds
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.release import why_mixed
 from kvgossip.service.sessions import Sessions
+from kvgossip.service.version_check import why_mixed
 
 T = TypeVar("T")
 NOT_RUNNING = "the node is not running; use it inside its `async with` block"

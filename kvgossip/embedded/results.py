@@ -2,12 +2,12 @@
 
 from kvgossip.client.entry import Entry, Siblings
 from kvgossip.client.errors import Refused, refused
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import element_name, is_element, name_of
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.tokens.context import encode_context
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE
-from kvgossip.node.reading.content_type import shown_type
-from kvgossip.node.reading.view import View
+from kvgossip.model.tokens.causal_context import encode_context
+from kvgossip.node.read_path.content_type import shown_type
+from kvgossip.node.read_path.view import View
 from kvgossip.service.errors import Reason, classify
 
 _STATUSES = {

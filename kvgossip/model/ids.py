@@ -38,7 +38,7 @@ class Kind(IntEnum):
     SET = 3
     MAP = 4
     RECEIPT = 5
-    """That an ``add`` was done: for clients that repeat it (``model/tallies/receipt.py``)."""
+    """That an ``add`` was done: for clients that repeat it (``model/idempotency_record.py``)."""
     RECORD = 6
     POLICY = 7
     PURGE = 8

@@ -1,7 +1,7 @@
 """When the last good backup was taken from this node. The directory keeps it over restarts."""
 
-from kvgossip.node.writing.staging import Staging
-from kvgossip.store.base import Store
+from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.store.interface import Store
 
 META_LAST_BACKUP = "last-backup"
 

@@ -1,9 +1,9 @@
 """One node without a world: the sans-I/O replica.
 
 Inputs are plain calls with the time; effects are values, taken by ``take_effects``. The replica owns the
-machines (``node/machines.py``). A message goes to the machine that it concerns (``node/dispatch.py``).
+machines (``node/components.py``). A message goes to the machine that it concerns (``node/inbound.py``).
 Entries are merged through ``Staging``, and whoever waits for them gets an answer once they are durable
-(``node/commits.py``). After an input the machines react to each other (``node/roster.py``).
+(``node/commit_handler.py``). After an input the machines react to each other (``node/component_registry.py``).
 
 The rule that makes the others simple: nothing leaves before it is durable. Whatever is sent is read from
 committed rows and clocks; answers that were decided on staged rows wait for their batch.
@@ -16,40 +16,40 @@ from random import Random
 import kvgossip
 from kvgossip.errors import StoreError
 from kvgossip.model.aggregate import Aggregate
-from kvgossip.model.clock import NodeClock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.digest import format_digest
-from kvgossip.model.dot import Dot
-from kvgossip.model.entry import Entry
-from kvgossip.model.frontier import Frontier
+from kvgossip.model.gc.horizon import Frontier
 from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
-from kvgossip.model.secret import ClusterSecret
 from kvgossip.model.tokens.checkpoints import Checkpoints
-from kvgossip.model.tokens.seen import Seen
-from kvgossip.model.tokens.session import Session
-from kvgossip.node.client_changes import stage_changes
-from kvgossip.node.commits import Commits
-from kvgossip.node.contract.effects import Commit, Done, Effect, Now
-from kvgossip.node.contract.identity import NodeProfile, next_identity
-from kvgossip.node.contract.results import Left, Outcome, Outcomes, Refusal, Refused, Ticket, Unneeded
-from kvgossip.node.contract.status import Checked, Lag, MemberStatus, Status
-from kvgossip.node.copies import Goal
-from kvgossip.node.dispatch import Dispatch
-from kvgossip.node.forgetting.retirement import RetirementStatus
-from kvgossip.node.machines import Machines
-from kvgossip.node.members.catching_up import Stage
-from kvgossip.node.members.leaving import LEAVE_TIMEOUT_MS
-from kvgossip.node.roster import Machine
-from kvgossip.node.sending import Sending
-from kvgossip.node.vital_signs import Vitals
-from kvgossip.node.watches.watch import Target, Watch
-from kvgossip.node.writing.changes import Change
-from kvgossip.node.writing.local_writes import keys_read_by
-from kvgossip.node.writing.merge_job import RumorOrigin
-from kvgossip.node.writing.rows import RowError, Rows
-from kvgossip.node.writing.staging import NOTHING_AHEAD
-from kvgossip.node.writing.transaction import StagedStore, Transaction
-from kvgossip.store.base import Batch, Store
+from kvgossip.model.tokens.session_token import Session
+from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.node.commit_handler import Commits
+from kvgossip.node.component_registry import Machine
+from kvgossip.node.components import Machines
+from kvgossip.node.gc.coordinator import RetirementStatus
+from kvgossip.node.health import Vitals
+from kvgossip.node.inbound import Dispatch
+from kvgossip.node.interface.effects import Commit, Done, Effect, Now
+from kvgossip.node.interface.identity import NodeProfile, next_identity
+from kvgossip.node.interface.results import Left, Outcome, Outcomes, Refusal, Refused, Ticket, Unneeded
+from kvgossip.node.interface.status import Checked, Lag, MemberStatus, Status
+from kvgossip.node.lifecycle.bootstrap import Stage
+from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.node.outbound import Sending
+from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.watches.cursor import Target, Watch
+from kvgossip.node.write_dispatch import stage_changes
+from kvgossip.node.write_path.committed_rows import RowError, Rows
+from kvgossip.node.write_path.group_commit import NOTHING_AHEAD
+from kvgossip.node.write_path.merge_job import RumorOrigin
+from kvgossip.node.write_path.operations import Change
+from kvgossip.node.write_path.register_writes import keys_read_by
+from kvgossip.node.write_path.transaction import StagedStore, Transaction
+from kvgossip.store.interface import Batch, Store
 
 __all__ = ["NodeProfile", "Replica"]
 
@@ -545,7 +545,7 @@ class Replica:
     @property
     def has_lasting_writer(self) -> bool:
         """False while adds to numbers have an id that the next start will not have, which costs space in each
-        (``node/writing/writer.py``)."""
+        (``node/write_path/writer_id.py``)."""
         return not (self._staging.has_types and self._machines.proof.is_needed)
 
     @property

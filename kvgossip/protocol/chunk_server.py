@@ -1,11 +1,11 @@
-"""The sending side of a transfer: serves the chunks of large entries (``protocol/transfer.py``)."""
+"""The sending side of a transfer: serves the chunks of large entries (``protocol/chunk_fetcher.py``)."""
 
 from collections.abc import Callable
 
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.ids import Address, Key
+from kvgossip.protocol.chunk_fetcher import DigestOf, Name
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.transfer import DigestOf, Name
 from kvgossip.wire.messages import Chunk, ChunkAsk
 
 SERVED_KEPT_MS = 5_000

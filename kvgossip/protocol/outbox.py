@@ -1,7 +1,7 @@
 """Where the state machines put the messages that they send. The replica empties it after every input."""
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.backlog import Backlog
+from kvgossip.protocol.flow_control.retransmission import Backlog
 from kvgossip.wire.messages import Message
 
 

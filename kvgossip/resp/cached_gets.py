@@ -5,8 +5,8 @@ encoded keys are all in the cache, it is exactly these commands. Only strings ar
 missing key also depends on the hashes and sets of that name.
 """
 
-from kvgossip.node.reading.view import View
-from kvgossip.resp.client import Client
+from kvgossip.node.read_path.view import View
+from kvgossip.resp.client_state import Client
 from kvgossip.resp.replies import encode
 from kvgossip.runtime.read_cache import Cached
 from kvgossip.service.cached_reads import is_cacheable, take_hit

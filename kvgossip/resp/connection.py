@@ -11,16 +11,16 @@ from time import monotonic
 from typing import Protocol, cast
 
 from kvgossip.errors import KvGossipError
-from kvgossip.node.contract.results import Refused, Result
-from kvgossip.node.writing.transaction import Transaction
+from kvgossip.node.interface.results import Refused, Result
+from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.resp import cached_gets
 from kvgossip.resp.cached_gets import GET_HEADS, HEAD_BYTES, REQUEST_BYTES_MAX
-from kvgossip.resp.client import Client, Port
+from kvgossip.resp.client_state import Client, Port
 from kvgossip.resp.parser import Parser
 from kvgossip.resp.pipeline import Next, Pipeline
 from kvgossip.resp.replies import encode_error
-from kvgossip.runtime.listening.closing import Closing
-from kvgossip.runtime.listening.listener import LINGER_S
+from kvgossip.runtime.listeners.lingering_close import Closing
+from kvgossip.runtime.listeners.listener import LINGER_S
 from kvgossip.service.errors import OperationError, Reason
 
 WAITING_BYTES_MAX = 1 << 20

@@ -9,8 +9,8 @@ from collections.abc import Coroutine
 from enum import Enum, auto
 
 from kvgossip.errors import KvGossipError
-from kvgossip.node.writing.transaction import Transaction
-from kvgossip.resp.client import Client, Command, Mode, as_steps, wrong_arity
+from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.resp.client_state import Client, Command, Mode, as_steps, wrong_arity
 from kvgossip.resp.commands.transactions import NEVER_QUEUED, QUEUED, enqueue
 from kvgossip.resp.parser import NOAUTH, Parser, ProtocolError
 from kvgossip.resp.replies import (

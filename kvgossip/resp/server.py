@@ -5,12 +5,12 @@ import socket
 from dataclasses import dataclass
 from time import monotonic
 
-from kvgossip.resp.client import Port
+from kvgossip.resp.client_state import Port
 from kvgossip.resp.commands.table import COMMANDS
 from kvgossip.resp.connection import Connection
 from kvgossip.resp.replies import encode_error
-from kvgossip.runtime.listening.closing import UNREAD_TIMEOUT_S
-from kvgossip.runtime.listening.listener import (
+from kvgossip.runtime.listeners.lingering_close import UNREAD_TIMEOUT_S
+from kvgossip.runtime.listeners.listener import (
     CONNECTIONS_MAX,
     HEAD_TIMEOUT_S,
     LAST_LINGER_S,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from time import monotonic
 
 from kvgossip.model.member import STOPPING
-from kvgossip.node.members.leaving import LEAVE_TIMEOUT_MS
+from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
 from kvgossip.runtime.node import Node
 
 PASS_S = LEAVE_TIMEOUT_MS / 2_000

@@ -12,25 +12,25 @@ from time import monotonic
 
 import kvgossip
 from kvgossip.config import Tuning
+from kvgossip.model.encoding.members import encode_member
 from kvgossip.model.ids import Key, format_id
 from kvgossip.model.member import MemberRow, MemberState, Standing
-from kvgossip.model.member_encoding import encode_member
 from kvgossip.node.clocks.wall_clock import META_CORRECTION
-from kvgossip.node.contract.effects import Event
-from kvgossip.node.contract.identity import META_GENERATION, META_REPLICA
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
 from kvgossip.node.last_backup import META_LAST_BACKUP
-from kvgossip.node.members.bootstrap_source import META_BOOTSTRAP_SOURCE
-from kvgossip.node.members.catching_up import META_FIRST_COPY, META_RESTORED
-from kvgossip.node.members.kinship import META_CLUSTER, META_FORMER_CLUSTER
-from kvgossip.node.members.peers import META_MEMBERS
-from kvgossip.node.members.search import META_SEARCH
+from kvgossip.node.lifecycle.bootstrap import META_FIRST_COPY, META_RESTORED
+from kvgossip.node.lifecycle.bootstrap_source import META_BOOTSTRAP_SOURCE
+from kvgossip.node.membership.cluster_check import META_CLUSTER, META_FORMER_CLUSTER
+from kvgossip.node.membership.peer_registry import META_MEMBERS
+from kvgossip.node.membership.seed_discovery import META_SEARCH
 from kvgossip.node.replica import Replica
-from kvgossip.node.writing.writer import META_WRITER
+from kvgossip.node.write_path.writer_id import META_WRITER
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.measuring.log import Log
-from kvgossip.store.backup_file import About, BackupWriter
-from kvgossip.store.base import Snapshot, Store
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.store.backup_format import About, BackupWriter
+from kvgossip.store.interface import Snapshot, Store
 
 LEFT_OUT = frozenset(
     {

@@ -4,16 +4,16 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 from kvgossip.errors import KvGossipError
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Outcome, Outcomes, Refusal, Refused, Result
-from kvgossip.node.contract.status import Copies
-from kvgossip.node.copies import Goal
-from kvgossip.node.writing.changes import NO_CONDITION, Change, Condition
+from kvgossip.node.interface.results import Outcome, Outcomes, Refusal, Refused, Result
+from kvgossip.node.interface.status import Copies
+from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition
 from kvgossip.runtime.engine import Body, Engine, Reply
-from kvgossip.runtime.measuring.nx_conflicts import NxConflicts
+from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
 
 _STOPPING = Refused(Refusal.OVERLOADED, "the node is stopping: use another node")
 

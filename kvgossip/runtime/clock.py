@@ -3,7 +3,7 @@
 import os
 import time
 
-from kvgossip.node.contract.effects import Now
+from kvgossip.node.interface.effects import Now
 
 _SINCE_BOOT = getattr(time, "CLOCK_BOOTTIME", None)
 """Linux has it. Elsewhere a machine that was suspended looks like one whose wall clock was set."""

@@ -18,12 +18,13 @@ from itertools import chain
 from typing import ParamSpec
 
 from kvgossip.errors import KvGossipError, StoreError
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, ReplicaId
-from kvgossip.model.tokens.seen import Seen
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import (
+from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.effects import (
     Arrived,
     Commit,
     Done,
@@ -35,24 +36,23 @@ from kvgossip.node.contract.effects import (
     Send,
     Visible,
 )
-from kvgossip.node.contract.results import Outcomes, Refusal, Refused, Result, Ticket, Written
-from kvgossip.node.copies import Goal
+from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Result, Ticket, Written
 from kvgossip.node.replica import Replica
-from kvgossip.node.vital_signs import Vitals
-from kvgossip.node.watches.watch import Target, Watch
-from kvgossip.node.writing.changes import Change, Condition, Write
-from kvgossip.node.writing.transaction import Transaction
+from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.watches.cursor import Target, Watch
+from kvgossip.node.write_path.operations import Change, Condition, Write
+from kvgossip.node.write_path.transaction import Transaction
+from kvgossip.runtime.arrival_recorder import Laboratory
 from kvgossip.runtime.clock import read_now
-from kvgossip.runtime.commit_delay import CommitDelay
-from kvgossip.runtime.disk_writer import StoreWriter
-from kvgossip.runtime.laboratory import Laboratory
-from kvgossip.runtime.links.transport import Transport
-from kvgossip.runtime.measuring.log import Log
-from kvgossip.runtime.measuring.measures import Measures
-from kvgossip.runtime.measuring.nx_conflicts import NxConflicts
-from kvgossip.runtime.measuring.trace import ReadableTrace
+from kvgossip.runtime.disk.commit_delay import CommitDelay
+from kvgossip.runtime.disk.disk_writer import StoreWriter
 from kvgossip.runtime.read_cache import ReadCache
-from kvgossip.store.base import Batch, Store
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.telemetry.metrics import Measures
+from kvgossip.runtime.telemetry.nx_conflicts import NxConflicts
+from kvgossip.runtime.telemetry.trace import ReadableTrace
+from kvgossip.runtime.transport.transport import Transport
+from kvgossip.store.interface import Batch, Store
 
 WRITES_WAITING_MAX = 256
 """Client writes that are staged and not yet durable: usually half of them in flight and half in the next

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import StrEnum
 
-from kvgossip.node.contract.effects import Event, MemberEvent
+from kvgossip.node.interface.effects import Event, MemberEvent
 
 EVENTS_WAITING_MAX = 1_024
 """Events that wait for one listener: room for some hundred members that go and come at once."""

@@ -15,42 +15,31 @@ from pathlib import Path
 from random import SystemRandom
 
 from kvgossip.errors import KvGossipError
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.node.contract.effects import Event, Now
-from kvgossip.node.contract.results import Left, Refused
-from kvgossip.node.contract.status import Checked, MemberStatus
+from kvgossip.node.interface.effects import Event, Now
+from kvgossip.node.interface.results import Left, Refused
+from kvgossip.node.interface.status import Checked, MemberStatus
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
-from kvgossip.node.members.leaving import GRACE_MS, LEAVE_TIMEOUT_MS
+from kvgossip.node.lifecycle.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
-from kvgossip.runtime.addresses.names import Names
-from kvgossip.runtime.addresses.seed_report import SeedStatus
-from kvgossip.runtime.advertising import Advertising, advertised_at_start
+from kvgossip.runtime.addresses.resolver import Names
+from kvgossip.runtime.addresses.seed_status import SeedStatus
+from kvgossip.runtime.advertiser import Advertising, advertised_at_start
+from kvgossip.runtime.arrival_recorder import Laboratory, origins_of
 from kvgossip.runtime.backup import Backups
 from kvgossip.runtime.client_writes import ClientWrites, replied
 from kvgossip.runtime.clock import read_now
-from kvgossip.runtime.compactor import Compactor
+from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.invitations.inviting import Inviter, Inviting
-from kvgossip.runtime.joining import Joining
-from kvgossip.runtime.key_feed import KeyFeed
-from kvgossip.runtime.laboratory import Laboratory, origins_of
-from kvgossip.runtime.links.adaptation import CongestionControl, LinkPolicy
-from kvgossip.runtime.links.compression import Compression
-from kvgossip.runtime.links.faults import Faults
-from kvgossip.runtime.links.handshake import INSTANCE_BYTES, Introduction
-from kvgossip.runtime.links.other_zones import OtherZones
-from kvgossip.runtime.links.transport import Handlers, LinkState, Transport
-from kvgossip.runtime.measuring.log import Log
-from kvgossip.runtime.measuring.measures import Measures
-from kvgossip.runtime.measuring.vitals import VitalsMeter
-from kvgossip.runtime.measuring.watchdog import Watchdog
+from kvgossip.runtime.invitations.server import Inviter, Inviting
+from kvgossip.runtime.join_status import Joining
 from kvgossip.runtime.member_feed import Hook, MemberEventKind, MemberFeed
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.runtime.read_cache import ReadCache
 from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.start import (
+from kvgossip.runtime.startup import (
     listen_for_peers,
     make_replica,
     open_guard,
@@ -62,8 +51,19 @@ from kvgossip.runtime.start import (
     warn_without_secret,
 )
 from kvgossip.runtime.stream_budget import StreamBudget
-from kvgossip.runtime.unreachable import UnreachableLog
-from kvgossip.security.port_tls import RenewableTls
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.telemetry.metrics import Measures
+from kvgossip.runtime.telemetry.resource_usage import VitalsMeter
+from kvgossip.runtime.telemetry.watchdog import Watchdog
+from kvgossip.runtime.transport.compression import Compression
+from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, Introduction
+from kvgossip.runtime.transport.remote_zones import OtherZones
+from kvgossip.runtime.transport.transport import Handlers, LinkState, Transport
+from kvgossip.runtime.transport.wan_tuning import CongestionControl, LinkPolicy
+from kvgossip.runtime.unreachable_log import UnreachableLog
+from kvgossip.runtime.watch_feed import KeyFeed
+from kvgossip.security.tls.contexts import RenewableTls
 
 SETTLE_TIMEOUT_S = 3.0
 """How long a stop waits for writes in flight."""

@@ -15,9 +15,9 @@ from collections.abc import Collection, Iterable, Sequence
 
 from msgspec import Struct
 
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Key
-from kvgossip.store.base import RowChange
+from kvgossip.store.interface import RowChange
 
 VALUE_BYTES_MAX = 32 << 10
 """Sending a larger value costs much more than finding it."""

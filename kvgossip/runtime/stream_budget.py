@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from math import inf
 from time import monotonic
 
-from kvgossip.runtime.turns import Turns
+from kvgossip.runtime.time_slices import Turns
 
 STALLED_S = 2.0
 WAIT_S_MAX = 10.0

@@ -7,11 +7,11 @@ have lost one of them are told so. A node without accounts gives everybody ``UNR
 from collections.abc import Callable, Collection, Sequence
 
 from kvgossip.model.ids import Key, Kind, is_element, whole_of
-from kvgossip.model.rights import EVERYTHING, Act, Right
-from kvgossip.node.writing.changes import Change, Purge, SetPolicy, Write
+from kvgossip.model.permissions import EVERYTHING, Act, Right
+from kvgossip.node.write_path.operations import Change, Purge, SetPolicy, Write
 from kvgossip.runtime.node import Node
-from kvgossip.security.account import Account
-from kvgossip.security.guard import Guard, UnknownClientError
+from kvgossip.security.auth.account import Account
+from kvgossip.security.auth.authenticator import Guard, UnknownClientError
 from kvgossip.service.errors import OperationError, Reason
 
 OF_KEYS = (Act.READ, Act.WRITE)

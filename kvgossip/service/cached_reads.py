@@ -1,9 +1,9 @@
 """Which reads may be answered from the cache (``runtime/read_cache.py``), and the checks that a hit needs."""
 
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.ids import Kind
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.node.reading.view import View
+from kvgossip.node.read_path.view import View
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.read_cache import VALUE_BYTES_MAX, Cached
 from kvgossip.service.caller import Caller

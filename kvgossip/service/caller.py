@@ -7,10 +7,10 @@ the operations. Those check the permission for each key and record in the sessio
 import asyncio
 from collections.abc import Callable, Iterable
 
-from kvgossip.model.dot import Dot
-from kvgossip.model.tokens.seen import Seen
-from kvgossip.model.tokens.session import Session, encode_session
-from kvgossip.node.watches.watch import Target
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.tokens.session_token import Session, encode_session
+from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.node.watches.cursor import Target
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import UNRESTRICTED, Permit
 from kvgossip.service.duration import parse_duration_ms

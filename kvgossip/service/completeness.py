@@ -9,8 +9,8 @@ A node can become incomplete while it serves, so long operations check before ea
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.ids import Kind, is_whole
-from kvgossip.node.reading.view import read_view
-from kvgossip.node.writing.changes import NO_CONDITION, Add, Change, Touch, Write
+from kvgossip.node.read_path.view import read_view
+from kvgossip.node.write_path.operations import NO_CONDITION, Add, Change, Touch, Write
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError, Reason
 

@@ -6,7 +6,7 @@ They are checked against what one node holds, so they are not a lock: another no
 import re
 from collections.abc import Sequence
 
-from kvgossip.node.writing.changes import NO_CONDITION, Condition
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service.errors import OperationError, Reason
 
 _SINGLE = re.compile(r'"([\w-]+)"', re.ASCII)

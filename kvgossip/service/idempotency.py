@@ -3,7 +3,7 @@
 A batch is streamed, so it cannot be recognized as a whole before its first lines take effect, and a first
 attempt may have broken off anywhere. Each increment is therefore identified by the header, its counter, and
 its position among the increments of that counter in the batch. The first one has the same receipt as a single
-``POST ?add`` with that header (``model/tallies/receipt.py``).
+``POST ?add`` with that header (``model/idempotency_record.py``).
 
 An increment that follows a put or delete of its counter in the same batch gets no receipt. A repeat performs
 the put or delete again, which resets the counter, so skipping the increment would lose it.
@@ -11,11 +11,11 @@ the put or delete again, which resets the counter, so skipping the increment wou
 
 from hashlib import blake2b, sha256
 
+from kvgossip.model.idempotency_record import receipt_key
 from kvgossip.model.ids import Key
-from kvgossip.model.tallies.receipt import receipt_key
-from kvgossip.node.writing.changes import Add, Change, Write
-from kvgossip.service.changes import IDEMPOTENCY_KEY
+from kvgossip.node.write_path.operations import Add, Change, Write
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.validation import IDEMPOTENCY_KEY
 
 KEYS_MAX = 100_000
 """How many distinct keys are tracked for one batch. That takes about 10 MB until the batch ends."""

@@ -2,7 +2,7 @@
 
 The store keeps each kind in a range of its own, so this is a merge of one sorted scan per kind. Rows are not
 decoded, which makes a search by name cheap. The event loop gets a turn before each read from the store, and a
-read is bounded in rows and bytes. As in ``node/reading/scan.py``, only readable keys are met, the scan
+read is bounded in rows and bytes. As in ``node/read_path/scan.py``, only readable keys are met, the scan
 is no snapshot, and its position is one key, which stays valid across writes and on every node.
 """
 
@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element, name_of, whole_of
-from kvgossip.node.reading.scan import STEP_ROWS, Scan, upper_bound
-from kvgossip.node.reading.view import RowSource
+from kvgossip.node.read_path.scan import STEP_ROWS, Scan, upper_bound
+from kvgossip.node.read_path.view import RowSource
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 

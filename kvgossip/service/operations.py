@@ -10,15 +10,15 @@ from functools import partial
 
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.errors import KvGossipError
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.rights import Act
-from kvgossip.model.tokens.context import encode_context
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Outcomes, Refused, Result, Unneeded, Written
-from kvgossip.node.reading.scan import STEP_BYTES, STEP_ROWS
-from kvgossip.node.reading.view import View, read_view, read_views
-from kvgossip.node.writing.changes import NO_CONDITION, Change, Condition, Write
+from kvgossip.model.permissions import Act
+from kvgossip.model.tokens.causal_context import encode_context
+from kvgossip.node.interface.results import Outcomes, Refused, Result, Unneeded, Written
+from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS
+from kvgossip.node.read_path.view import View, read_view, read_views
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import (
     can_report_absence,

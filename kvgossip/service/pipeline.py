@@ -13,9 +13,9 @@ from itertools import takewhile
 from typing import Generic, TypeVar
 
 from kvgossip.model.ids import Key, is_element, whole_of
-from kvgossip.node.contract.results import Unneeded, Written
-from kvgossip.node.reading.view import View
-from kvgossip.node.writing.changes import Change
+from kvgossip.node.interface.results import Unneeded, Written
+from kvgossip.node.read_path.view import View
+from kvgossip.node.write_path.operations import Change
 from kvgossip.runtime.engine import STAGED_TOGETHER
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller

@@ -10,13 +10,13 @@ from typing import TypeVar
 
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.errors import KvGossipError
+from kvgossip.model.crdt.counter import number_of
 from kvgossip.model.ids import Key, Kind, elements_of, is_element, kind_of, make_element, name_of, whole_of
-from kvgossip.model.rights import Act
-from kvgossip.model.tallies.counted import number_of
-from kvgossip.node.contract.results import Written
-from kvgossip.node.reading.range_delete import RangeDelete
-from kvgossip.node.reading.scan import Scan
-from kvgossip.node.reading.view import View, expiry_ms, find_end
+from kvgossip.model.permissions import Act
+from kvgossip.node.interface.results import Written
+from kvgossip.node.read_path.range_delete import RangeDelete
+from kvgossip.node.read_path.scan import Scan
+from kvgossip.node.read_path.view import View, expiry_ms, find_end
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied

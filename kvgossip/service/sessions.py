@@ -1,10 +1,10 @@
-"""Session tokens as clients send them, decoded once (``model/tokens/session.py`` has their meaning)."""
+"""Session tokens as clients send them, decoded once (``model/tokens/session_token.py`` has their meaning)."""
 
 from dataclasses import dataclass
 from functools import reduce
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.tokens.session import Session, decode_session
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.tokens.session_token import Session, decode_session
 from kvgossip.node.replica import Replica
 from kvgossip.runtime.node import Node
 

@@ -7,9 +7,9 @@ number of nodes, their zones and the timing. ``WholeBeforeServing`` judges, and 
 from collections.abc import Callable, Sequence
 
 from kvgossip.config import Tuning
-from kvgossip.node.members.catching_up import GIVEN_UP_MS
-from kvgossip.sim.checkers.whole_before_serving import WholeBeforeServing
-from kvgossip.sim.experiments.lab import Lab
+from kvgossip.node.lifecycle.bootstrap import GIVEN_UP_MS
+from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
+from kvgossip.sim.experiments.harness import Lab
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.node import SimNode
 

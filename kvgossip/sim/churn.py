@@ -12,11 +12,11 @@ from itertools import count
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.model.tokens.seen import decode_token
-from kvgossip.node.contract.effects import Event
-from kvgossip.node.contract.status import MemberStatus
-from kvgossip.node.watches.watch import UNKNOWN, Target
-from kvgossip.sim.experiments.lab import Lab
+from kvgossip.model.tokens.watch_token import decode_token
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.status import MemberStatus
+from kvgossip.node.watches.cursor import UNKNOWN, Target
+from kvgossip.sim.experiments.harness import Lab
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.node import SimNode
 

@@ -3,7 +3,7 @@
 The rumor machine and the codec are the shipped ones: every contact is a frame that is encoded and decoded.
 Everything around them is simplified. The nodes share one read-only member table. The store of a node is the
 cycle in which it got the rumor. Contacts and feedback take no time. A node has a rumor machine only once it
-has something to send or to answer; where nodes pull, all have one. ``sim/experiments/whole.py`` compares this
+has something to send or to answer; where nodes pull, all have one. ``sim/experiments/full_replicas.py`` compares this
 model with whole replicas.
 
 There are two rules for what counts as news. ``AS_SHIPPED``: a node that has the rumor says so at once.
@@ -19,14 +19,14 @@ from enum import Enum
 from random import Random
 
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import stamp_at
-from kvgossip.model.value import Value
+from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.rumor import RumorMonger
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 

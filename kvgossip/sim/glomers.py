@@ -21,9 +21,9 @@ from itertools import combinations
 from random import Random
 
 from kvgossip.config import Profile, RumorTargets, Tuning
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.value import Value
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.cluster import Cluster
@@ -32,7 +32,7 @@ from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import Operation
 from kvgossip.sim.world.network import Link, links_between
 from kvgossip.sim.world.node import SimNode
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.registers import Register
 from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
 from kvgossip.sim.world.trace import Trace
 

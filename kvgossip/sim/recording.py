@@ -14,13 +14,13 @@ from operator import itemgetter
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.contract.effects import Event
+from kvgossip.node.interface.effects import Event
 from kvgossip.sim.run import Case, Report, Simulation
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.cluster import Cluster
-from kvgossip.sim.world.ledger import Durable
+from kvgossip.sim.world.disk_oracle import Durable
 from kvgossip.sim.world.node import SimNode
-from kvgossip.sim.world.register import Register, merge_registers
+from kvgossip.sim.world.registers import Register, merge_registers
 from kvgossip.sim.world.scheduler import MS, SECOND
 from kvgossip.wire.codec import decode
 

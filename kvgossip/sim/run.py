@@ -16,44 +16,46 @@ from functools import partial
 from random import Random
 
 from kvgossip.config import Tuning
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.ids import Key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.model.tallies.end_row import EndRow
-from kvgossip.node.contract.status import Checked
+from kvgossip.node.interface.status import Checked
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
-from kvgossip.sim.checkers.all_have_it import AllHaveIt
-from kvgossip.sim.checkers.available_alone import AvailableAlone
-from kvgossip.sim.checkers.changes_add_up import ChangesAddUp
-from kvgossip.sim.checkers.clusters_stay_apart import ClustersStayApart
+from kvgossip.sim.checkers.availability import AvailableAlone
+from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
+from kvgossip.sim.checkers.cluster_isolation import ClustersStayApart
 from kvgossip.sim.checkers.convergence import Convergence
-from kvgossip.sim.checkers.copies_are_real import CopiesAreReal
+from kvgossip.sim.checkers.counter_semantics import ChangesAddUp
+from kvgossip.sim.checkers.delivery_confirmation import AllHaveIt
 from kvgossip.sim.checkers.durable_before_seen import DurableBeforeSeen
-from kvgossip.sim.checkers.leaving_hands_over import LeavingHandsOver
-from kvgossip.sim.checkers.live_values_stay import LiveValuesStay
+from kvgossip.sim.checkers.gc_safety import LiveValuesStay
+from kvgossip.sim.checkers.handoff import LeavingHandsOver
 from kvgossip.sim.checkers.monotonic_reads import MonotonicReads
+from kvgossip.sim.checkers.no_lost_update import NoUnseenLoss
 from kvgossip.sim.checkers.no_resurrection import NoResurrection
-from kvgossip.sim.checkers.no_unseen_loss import NoUnseenLoss
-from kvgossip.sim.checkers.node_clock_is_honest import NodeClockIsHonest
-from kvgossip.sim.checkers.one_identity_each import OneIdentityEach
+from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
 from kvgossip.sim.checkers.preconditions_hold import PreconditionsHold
 from kvgossip.sim.checkers.read_your_writes import ReadYourWrites
+from kvgossip.sim.checkers.unique_identity import OneIdentityEach
 from kvgossip.sim.checkers.watchers_see_all import WatchersSeeAll
-from kvgossip.sim.checkers.whole_before_serving import WholeBeforeServing
+from kvgossip.sim.checkers.write_acks import CopiesAreReal
 from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
 from kvgossip.sim.checkers.writes_supersede import WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
-from kvgossip.sim.clients.accountants import Accountants
-from kvgossip.sim.clients.archivists import Archivists
+from kvgossip.sim.clients.counter_clients import Accountants
 from kvgossip.sim.clients.hub_writes import HubConnectsBranches
+from kvgossip.sim.clients.idle_key_clients import Archivists
+from kvgossip.sim.clients.session_clients import Visitors
 from kvgossip.sim.clients.steady_writes import write_steadily
-from kvgossip.sim.clients.visitors import Visitors
-from kvgossip.sim.clients.watchers import Watchers
+from kvgossip.sim.clients.watch_clients import Watchers
 from kvgossip.sim.clients.workload import Workload, draw_habits, make_keys
+from kvgossip.sim.faults.bursts import RUN_US, WORK_US, draw_storms
 from kvgossip.sim.faults.operator import Operator
+from kvgossip.sim.faults.partial_heal import Siege
 from kvgossip.sim.faults.plan import (
     FaultPlan,
     Window,
@@ -63,9 +65,7 @@ from kvgossip.sim.faults.plan import (
     draw_memory_fault,
     draw_windows,
 )
-from kvgossip.sim.faults.siege import Siege
-from kvgossip.sim.faults.storms import RUN_US, WORK_US, draw_storms
-from kvgossip.sim.history.historian import WALK_INTERVAL_MS, Historian
+from kvgossip.sim.history.client import WALK_INTERVAL_MS, Historian
 from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.cluster import Cluster
@@ -73,8 +73,8 @@ from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import Fault, Injected
 from kvgossip.sim.world.history import Operation, Outcome
 from kvgossip.sim.world.node import SimNode, address_of
-from kvgossip.sim.world.reads import do_reads_agree
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.read_agreement import do_reads_agree
+from kvgossip.sim.world.registers import Register
 from kvgossip.sim.world.scheduler import MS, SECOND, Action, Scheduler
 from kvgossip.sim.world.trace import Trace
 from kvgossip.sim.world.zones import draw_hub_layout, draw_layout

@@ -13,11 +13,11 @@ from sortedcontainers import SortedDict, SortedSet
 
 from kvgossip.errors import StoreError
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.due import NEVER, TOMBSTONE, due_of
-from kvgossip.model.encoding import decode_entry, peek_stamp
+from kvgossip.model.encoding.entries import decode_entry, peek_stamp
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, due_of
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Batch, HashRow, Mark, Row, RowChange, TreePlace, count_new_tombstones
-from kvgossip.store.merkle import Fingerprint, MerkleTree
+from kvgossip.store.interface import Batch, HashRow, Mark, Row, RowChange, TreePlace, count_new_tombstones
+from kvgossip.store.merkle_tree import Fingerprint, MerkleTree
 
 
 class MemorySnapshot:

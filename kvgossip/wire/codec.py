@@ -26,8 +26,8 @@ import msgpack
 from kvgossip.config import FRAME_BYTES_MAX, MERGED_ENTRY_BYTES_MAX, STAMP_MS_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError
 from kvgossip.model.aggregate import METRICS, Mass
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_identity import ID_BYTES
-from kvgossip.model.dot import Dot
 from kvgossip.model.ids import ROW_KEY_BYTES_MAX, Key
 from kvgossip.model.member import (
     ADDRESS_CHARS_MAX,

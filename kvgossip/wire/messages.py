@@ -12,7 +12,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from kvgossip.model.aggregate import Mass
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Generation, Key, ReplicaId, StartNumber
 from kvgossip.model.member import Member, Standing
 
@@ -51,7 +51,7 @@ NO_START = StartNumber(0)
 
 
 class Search(IntEnum):
-    """Whether a node still looks for its cluster (``node/members/search.py``)."""
+    """Whether a node still looks for its cluster (``node/membership/seed_discovery.py``)."""
 
     UNKNOWN = 0
     """Not filled in yet: that happens at sending."""
@@ -223,7 +223,7 @@ class Overtaken(NamedTuple):
 
 
 class LogNote(NamedTuple):
-    """What a push from the log of its sender's own writes says besides (``protocol/write_log.py``).
+    """What a push from the log of its sender's own writes says besides (``protocol/gossip/replication_log.py``).
 
     The members with the fingerprint ``members`` all have the writes at the positions from ``had_from`` to
     before ``had_to``, and are sent those of this push. The word that all have these, too, should come
@@ -302,7 +302,7 @@ class Chunk:
 class ExchangeOpen:
     """Begins an exchange: the peer compares roots. ``salt`` blinds its truncated fingerprints.
 
-    ``frontier`` names the frontier in effect at the sender (``model/frontier.py``). ``is_behind``: the sender
+    ``frontier`` names the frontier in effect at the sender (``model/gc/horizon.py``). ``is_behind``: the sender
     has heard of a later one and has not seen enough for it, so it may hold what all others have forgotten.
     """
 
@@ -443,7 +443,7 @@ class Given:
 
     ``tied`` is about the first ``later_count`` items: the hashes (8 bytes each) at which the sender now also
     has another key. ``dead`` is empty, or has one byte for each item, entries first: 0, or one of the
-    verdicts of ``model/verdict.py``.
+    verdicts of ``model/gc/resurrection.py``.
     """
 
     session: int

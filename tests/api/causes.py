@@ -10,13 +10,13 @@ from dataclasses import dataclass
 import pytest
 
 from kvgossip.api.collections.bulk import CHANGES_MAX
-from kvgossip.api.port import connection, head_parser
+from kvgossip.api.http_server import connection, head_parser
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.ids import Key
-from kvgossip.node.contract.results import Refusal, Refused
-from kvgossip.security.account import Account
-from kvgossip.security.guard import UnknownClientError
+from kvgossip.node.interface.results import Refusal, Refused
+from kvgossip.security.auth.account import Account
+from kvgossip.security.auth.authenticator import UnknownClientError
 from kvgossip.store.memory import MemoryStore
 from tests.api.served import Answer, Served
 from tests.api.trusting_guard import TrustingGuard, header_of
@@ -145,7 +145,7 @@ def bring_entry_too_large(served: Served, patch: pytest.MonkeyPatch) -> Got:
 
 
 def bring_line_too_long(served: Served, patch: pytest.MonkeyPatch) -> Got:
-    patch.setattr("kvgossip.api.batches.batch.LINE_BYTES_MAX", 10)
+    patch.setattr("kvgossip.api.batches.handler.LINE_BYTES_MAX", 10)
     return line(b'{"op": "get", "key": "a"}')(served, patch)
 
 
@@ -554,7 +554,7 @@ OPERATORS_CAUSES = [
         503,
         "too-many-backups",
         "The node has reached its limit of concurrent backups.",
-        patch_of("kvgossip.api.operators.backup.BACKUPS_MAX", 0, ask("GET", "/v1/backup")),
+        patch_of("kvgossip.api.admin.backup.BACKUPS_MAX", 0, ask("GET", "/v1/backup")),
     ),
 ]
 """Those of paths for operators alone: docs/OPERATORS-API.md."""

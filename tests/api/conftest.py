@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvgossip.api.short_path import ShortPath
+from kvgossip.api.fast_path import ShortPath
 from tests.api.served import Served, memory_node, serving
 
 

@@ -31,8 +31,8 @@ from schemathesis.specs.openapi.checks import (
 
 from kvgossip.api.keys.json_lines import LINES_MEDIA
 from kvgossip.api.keys.watch import WAIT_S_MAX
-from kvgossip.api.stream import EVENTS_MEDIA
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.api.streaming_response import EVENTS_MEDIA
+from kvgossip.cli.local_cluster import LocalCluster
 from tests.api.served import OF_THE_CONNECTION
 from tests.drawing import drawn
 from tests.faults.memory import MemoryWatch

@@ -3,9 +3,9 @@
 python -m tests.api.rights_table          prints the rows, which the pages go on with what a path is for
 """
 
-from kvgossip.api.http.web_pages import READING
+from kvgossip.api.http.cors import READING
 from kvgossip.api.routes.table import TABLE
-from kvgossip.model.rights import Act
+from kvgossip.model.permissions import Act
 
 APPLICATIONS, OPERATORS = "docs/HTTP.md", "docs/OPERATORS-API.md"
 OF_KEYS = {(), (Act.READ,), (Act.WRITE,)}

@@ -15,10 +15,10 @@ from typing import TextIO, TypeVar, cast
 from kvgossip.api.server import ApiServer, start_api
 from kvgossip.config import Tuning
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.links.websocket import bind
-from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.transport.websocket import bind
 
 TIMEOUT_S = 10.0
 

@@ -8,7 +8,8 @@ from urllib.parse import urlencode
 
 import pytest
 
-from kvgossip.service import browsing, merged_scan
+from kvgossip.service import key_browser as browsing
+from kvgossip.service import merged_scan
 from tests.api.served import Served, memory_node, serving
 from tests.api.trusting_guard import ask, trusting_node
 

@@ -6,15 +6,15 @@ from typing import cast
 
 import pytest
 
-from kvgossip.api.batches import batch
+from kvgossip.api.batches import handler as batch
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.keys import listing
 from kvgossip.api.routes import openapi
-from kvgossip.api.routes.openapi_parts import HEADERS, PARAMETERS
+from kvgossip.api.routes.openapi_components import HEADERS, PARAMETERS
 from kvgossip.api.routes.table import TABLE
 from kvgossip.model.aggregate import METRICS
 from kvgossip.service import pipeline, ranges
-from kvgossip.service.changes import TTL_S_MAX
+from kvgossip.service.validation import TTL_S_MAX
 from tests.api.causes import CAUSES, OPERATORS_CAUSES, Cause, table
 from tests.api.served import Served, memory_node, serving
 from tests.docs.markdown import read, rows, section

@@ -5,10 +5,10 @@ import json
 import pytest
 
 from kvgossip.api.collections import bulk
-from kvgossip.api.collections.counting import names_more_than
+from kvgossip.api.collections.element_limit import names_more_than
 from kvgossip.errors import CorruptRowError
-from kvgossip.node import client_changes
-from kvgossip.node.reading import range_delete
+from kvgossip.node import write_dispatch as client_changes
+from kvgossip.node.read_path import range_delete
 from tests.api.served import Served
 from tests.api.test_collections import members, post
 

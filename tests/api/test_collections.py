@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvgossip.node.watches.recent import Recent
+from kvgossip.node.watches.recent_changes import Recent
 from tests.api.served import Served
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.errors import CorruptRowError
-from kvgossip.node import client_changes
+from kvgossip.node import write_dispatch as client_changes
 from kvgossip.service.operations import REPLACED_BYTES_MAX
 from tests.api.served import Served
 from tests.api.test_collection_errors import fill_disk

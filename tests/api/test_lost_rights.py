@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip.api import access
-from kvgossip.model.rights import Right
-from kvgossip.security import guard
+from kvgossip.model.permissions import Right
+from kvgossip.security.auth import authenticator as guard
 from tests.api.served import TIMEOUT_S, Served, memory_node, read_to_end, serving
 from tests.api.trusting_guard import TrustingGuard, ask, header_of, trusting_node
 from tests.security.accounts import token, write_accounts

@@ -5,7 +5,7 @@ from typing import cast
 import pytest
 
 from kvgossip.api.routes.openapi import name_of
-from kvgossip.api.routes.openapi_parts import PARAMETERS
+from kvgossip.api.routes.openapi_components import PARAMETERS
 from kvgossip.api.routes.table import EXACT, NAMED, TABLE, find_place
 from tests.api.served import Served, memory_node, serving
 

@@ -6,8 +6,8 @@ from hashlib import sha256
 
 import pytest
 
-from kvgossip.api.pages.document import FOLDER
 from kvgossip.api.routes.table import NOWHERE, find_place
+from kvgossip.api.ui.document import FOLDER
 from tests.api.served import Served, memory_node, serving
 
 PARTS = sorted(path for path in FOLDER.iterdir() if path.suffix in (".html", ".css", ".js"))

@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from tests.faults.calls import until
 
 pytestmark = pytest.mark.long

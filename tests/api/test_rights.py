@@ -9,9 +9,9 @@ import pytest
 
 from kvgossip.api.routes.openapi import document
 from kvgossip.api.routes.table import TABLE
-from kvgossip.model.rights import Act
-from kvgossip.security.account import Account
-from kvgossip.security.guard import UnknownClientError
+from kvgossip.model.permissions import Act
+from kvgossip.security.auth.account import Account
+from kvgossip.security.auth.authenticator import UnknownClientError
 from tests.api.rights_table import APPLICATIONS, OPERATORS, listed
 from tests.api.served import OF_THE_CONNECTION, Answer, Served, memory_node, serving
 from tests.api.trusting_guard import TrustingGuard, ask, trusting_node

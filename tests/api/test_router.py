@@ -8,10 +8,10 @@ from aiohttp import HttpVersion11
 from aiohttp.streams import EMPTY_PAYLOAD
 from multidict import CIMultiDict
 
-from kvgossip.api.http.answer import Answer
+from kvgossip.api.http.response import Answer
 from kvgossip.api.router import Router
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.value import Value
 from kvgossip.service.service import Service
 from tests.api.http.test_cost import count_calls
 from tests.api.served import memory_node

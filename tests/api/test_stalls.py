@@ -5,11 +5,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvgossip.api.batches import batch_line
-from kvgossip.api.port.chunks import _ends
+from kvgossip.api.batches import line_parser as batch_line
+from kvgossip.api.http_server.chunked_body import _ends
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
-from kvgossip.node.writing.staging import Staging
+from kvgossip.node.write_path.group_commit import Staging
 from tests.api.served import Served, memory_node, serving
 
 LARGE = b"x" * (1 << 20)

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from typing import TextIO
 from urllib.parse import quote, unquote
 
-from kvgossip.model.rights import Right, RightError, Rights
+from kvgossip.model.permissions import Right, RightError, Rights
 from kvgossip.runtime.node import Node
-from kvgossip.security.account import Account
-from kvgossip.security.guard import Guard, Refusal, UnknownClientError
+from kvgossip.security.auth.account import Account
+from kvgossip.security.auth.authenticator import Guard, Refusal, UnknownClientError
 from tests.api.served import Answer, Served, memory_node
 
 SCHEME = "Bearer"

@@ -20,7 +20,7 @@ from typing import Any
 
 from kvgossip.api.connections import Connections
 from kvgossip.api.http.request import Request
-from kvgossip.api.port.listener import Asker
+from kvgossip.api.http_server.interfaces import Asker
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.runtime.node import Node

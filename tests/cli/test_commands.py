@@ -11,7 +11,7 @@ from types import ModuleType, SimpleNamespace
 import pytest
 
 from kvgossip import __main__
-from kvgossip.cli.cluster.node_words import describe
+from kvgossip.cli.cluster.status_format import describe
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX

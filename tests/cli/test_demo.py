@@ -17,10 +17,10 @@ from rich.console import Console
 
 from kvgossip.cli.demo.client import DemoClient
 from kvgossip.cli.demo.corpus import find_corpus
-from kvgossip.cli.demo.ledger import Ledger
-from kvgossip.cli.demo.proof import Proof, compare_all
+from kvgossip.cli.demo.expected_state import Ledger
+from kvgossip.cli.demo.verification import Proof, compare_all
 from kvgossip.cli.demo.view import LiveView, Row
-from kvgossip.client.asking.request import Reply
+from kvgossip.client.http.request import Reply
 from tests.api.served import Served
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 

@@ -8,7 +8,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.processes import TIMEOUT_S, command

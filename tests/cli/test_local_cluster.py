@@ -4,7 +4,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
+from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 
 
 @pytest.mark.long

@@ -315,7 +315,7 @@ def test_a_silent_node_is_waited_for_as_long_as_timeout_says(capfd: Captured) ->
 def test_a_node_that_takes_no_connection_is_given_up_sooner_if_there_is_another(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvgossip.client.asking.fail_over.CONNECT_S", 0.05)
+    monkeypatch.setattr("kvgossip.client.http.failover.CONNECT_S", 0.05)
     with (
         socket.create_server(("127.0.0.1", 0), backlog=0) as full,
         socket.create_connection(full.getsockname()),  # takes the only place in its queue

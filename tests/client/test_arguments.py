@@ -13,7 +13,7 @@ from kvgossip.client import arguments, calls, element_calls
 from kvgossip.client.async_collections import AsyncMap, AsyncSet
 from kvgossip.client.collections import Map, Set
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from kvgossip.service.changes import TTL_S_MAX
+from kvgossip.service.validation import TTL_S_MAX
 from tests.client.conftest import Blocking
 
 GOOD = [f"{number:04}" for number in range(699)]

@@ -9,7 +9,7 @@ import pytest
 
 import kvgossip
 from kvgossip.client import errors
-from kvgossip.client.asking.no_answer import ForeignResponse
+from kvgossip.client.http.connection_errors import ForeignResponse
 from kvgossip.errors import LimitError
 
 ERRORS = [

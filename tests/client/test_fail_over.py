@@ -4,13 +4,13 @@ import json
 
 import pytest
 
-from kvgossip.client.asking.fail_over import CONNECT_S, ask, first_attempt
-from kvgossip.client.asking.headers import Headers
-from kvgossip.client.asking.no_answer import ForeignResponse, TimedOut
-from kvgossip.client.asking.request import QUICK_BYTES_MAX, Reply, Request
-from kvgossip.client.asking.session import LOST_TOKENS_MAX, Session
-from kvgossip.client.asking.turn import AVOID_S, PIN_S, PINS_MAX, Turn
 from kvgossip.client.errors import NoNode, NotAllowed, NotReached, RequestError
+from kvgossip.client.http.connection_errors import ForeignResponse, TimedOut
+from kvgossip.client.http.failover import CONNECT_S, ask, first_attempt
+from kvgossip.client.http.headers import Headers
+from kvgossip.client.http.node_order import AVOID_S, PIN_S, PINS_MAX, Turn
+from kvgossip.client.http.request import QUICK_BYTES_MAX, Reply, Request
+from kvgossip.client.http.session import LOST_TOKENS_MAX, Session
 from kvgossip.client.nodes.node_url import parse_urls
 
 READ, WRITE = Request("GET", "/v1/kv/a"), Request("PUT", "/v1/kv/a", b"")

@@ -5,9 +5,9 @@ import json
 import pytest
 
 from kvgossip.client import listings
-from kvgossip.client.asking.headers import Headers
-from kvgossip.client.asking.request import Reply
-from kvgossip.client.asking.targets import RawText, target_of
+from kvgossip.client.http.headers import Headers
+from kvgossip.client.http.request import Reply
+from kvgossip.client.http.urls import RawText, target_of
 
 
 def read(listing, *documents):

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from kvgossip.client.errors import NotAllowed, NotReached, Refused, RequestError
-from kvgossip.client.following.mirror import Mirror
-from kvgossip.client.following.reconnecting import PAUSE_S_MAX, Reconnecting
+from kvgossip.client.following.change_tracker import Mirror
+from kvgossip.client.following.reconnect_policy import PAUSE_S_MAX, Reconnecting
 from tests.client.test_fail_over import turn
 
 

@@ -8,7 +8,7 @@ from openfeature.provider import ProviderStatus
 
 import kvgossip.openfeature
 from kvgossip import Client, NotReached
-from kvgossip.node.watches import watch
+from kvgossip.node.watches import cursor as watch
 from kvgossip.openfeature import Flags
 from tests.api.served import memory_node, serving
 from tests.faults.calls import until

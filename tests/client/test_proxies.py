@@ -10,10 +10,10 @@ from kvgossip import Client, NotReached
 from kvgossip.cli.client.reply import exit_code_of
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.client.asking import fail_over
-from kvgossip.client.asking.request import Request
 from kvgossip.client.errors import NoNode
-from kvgossip.client.following import reconnecting
+from kvgossip.client.following import reconnect_policy as reconnecting
+from kvgossip.client.http import failover as fail_over
+from kvgossip.client.http.request import Request
 from tests.api.served import memory_node, serving
 from tests.cli.test_several_nodes import Handler, hang_up, problem, said, server, url_of
 from tests.faults.calls import until

@@ -6,7 +6,7 @@ from random import Random
 import httptools
 import pytest
 
-from kvgossip.client.asking.response_parser import (
+from kvgossip.client.http.response_parser import (
     CHUNK_LINE_BYTES_MAX,
     HEAD_BYTES_MAX,
     INTERIM_RESPONSES_MAX,
@@ -18,7 +18,7 @@ from kvgossip.client.asking.response_parser import (
     ResponseParser,
     parse_whole,
 )
-from kvgossip.client.asking.streams import take_lines
+from kvgossip.client.http.streams import take_lines
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -1,7 +1,7 @@
 import pytest
 
 from kvgossip.client.entry import Entry
-from kvgossip.client.following.live_copy import LiveCopy
+from kvgossip.client.following.live_mapping import LiveCopy
 from kvgossip.client.values import decode, encode
 
 DEEP = b"[" * 100_000

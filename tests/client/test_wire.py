@@ -7,15 +7,15 @@ from threading import Event
 import pytest
 
 from kvgossip import AsyncClient, Client, NotReached
-from kvgossip.api.port.heads import Heads
-from kvgossip.api.port.reader import Reader
+from kvgossip.api.http_server.header_validation import Heads
+from kvgossip.api.http_server.request_reader import Reader
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import calls
-from kvgossip.client.asking.connection import Connection
-from kvgossip.client.asking.request import Request
-from kvgossip.client.asking.request_encoder import RequestEncoder
-from kvgossip.client.asking.transport import Transport
+from kvgossip.client.http.connection import Connection
+from kvgossip.client.http.request import Request
+from kvgossip.client.http.request_encoder import RequestEncoder
+from kvgossip.client.http.transport import Transport
 from kvgossip.client.settings import find_nodes
 from tests.cli.test_several_nodes import hang_up, server, url_of
 from tests.client.conftest import TIMEOUT_S

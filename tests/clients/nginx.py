@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from socket import create_connection
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from tests.docs.markdown import read
 from tests.faults.calls import until
 

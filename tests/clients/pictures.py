@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from urllib.request import Request, urlopen
 
 from kvgossip.cli.demo.lab import NODE_COUNT, TUNING
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from tests.clients.lab import press
 from tests.clients.tab import Tab, open_tab
 from tests.faults.calls import put

@@ -12,9 +12,9 @@ from typing import Any
 
 import requests
 
-from kvgossip.client.asking.async_connection import AsyncConnection
-from kvgossip.client.asking.connection import Connection
-from kvgossip.client.asking.request import Reply, Request
+from kvgossip.client.http.async_connection import AsyncConnection
+from kvgossip.client.http.connection import Connection
+from kvgossip.client.http.request import Reply, Request
 from kvgossip.client.settings import find_nodes
 from tests.faults.conftest import need
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import requests
 
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from tests.faults.conftest import need
 
 pytestmark = pytest.mark.clients

@@ -15,9 +15,9 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.telemetry.log import Log
 from tests.api.served import TIMEOUT_S, Served, serving
 from tests.clients.browser import Site, site, trust, visit
 from tests.clients.senders import SENDERS, Send, Target

@@ -7,7 +7,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from tests.api.served import memory_node, serving
 from tests.cli.processes import command
 from tests.clients.browser import TIMEOUT_S, site, visit

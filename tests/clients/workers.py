@@ -9,7 +9,7 @@ from pathlib import Path
 
 import requests
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
+from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 from tests.docs.markdown import blocks, read, section
 from tests.faults.calls import until
 

@@ -8,10 +8,10 @@ from typing import cast
 
 import pytest
 
-from kvgossip.node.contract.results import Refusal
+from kvgossip.node.interface.results import Refusal
 from kvgossip.runtime.settings import Settings
-from kvgossip.security.port_tls import WARN_DAYS, WARN_SHARE
-from kvgossip.store.rocks.space import VALUES_BYTES_MIN
+from kvgossip.security.tls.contexts import WARN_DAYS, WARN_SHARE
+from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from tests.deploy.documents import DOCKER, Yaml, at, items, load, mapping
 from tests.deploy.metrics import check_expression, selectors, series_of_a_node
 from tests.docs.markdown import read, rows, section

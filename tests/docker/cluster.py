@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from tests.docker.api import Api, NoAnswer
 from tests.docker.engine import DOCKER, IMAGE, find_compose, inspect, run
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from tests.docs.console import Shell, Step, steps
 from tests.docs.markdown import ROOT, section
 

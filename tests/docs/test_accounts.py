@@ -4,8 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security import accounts_file, brake, guard, guesses
-from kvgossip.security.accounts_file import parse_accounts
+from kvgossip.security.auth import accounts_file
+from kvgossip.security.auth import authenticator as guard
+from kvgossip.security.auth import login_throttle as brake
+from kvgossip.security.auth import password_verifier as guesses
+from kvgossip.security.auth.accounts_file import parse_accounts
 from tests.docs.markdown import blocks, read, rows, section
 from tests.docs.nodes import has_curl, run_section
 

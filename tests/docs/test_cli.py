@@ -8,7 +8,7 @@ from shlex import shlex
 
 import pytest
 
-from kvgossip.cli.flags.command_words import arranged, check_known
+from kvgossip.cli.flags.parser import arranged, check_known
 from kvgossip.cli.main import build_parser
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.docs.markdown import ROOT, blocks, read, rows, section

@@ -3,7 +3,7 @@
 import json
 
 from kvgossip.sim.experiments import report
-from kvgossip.sim.members import plan
+from kvgossip.sim.swim import report as plan
 from tests.docs.markdown import ROOT, read
 
 FOLDER = ROOT / "docs" / "experiments"

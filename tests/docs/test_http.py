@@ -8,8 +8,8 @@ import pytest
 
 from kvgossip import config
 from kvgossip.api.http import body
-from kvgossip.api.port import connection, head_parser
-from kvgossip.runtime.listening import listener
+from kvgossip.api.http_server import connection, head_parser
+from kvgossip.runtime.listeners import listener
 from kvgossip.service import idempotency
 from tests.api.served import memory_node, serving
 from tests.docs.console import fits

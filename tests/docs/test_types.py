@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.api.collections.bulk import CHANGES_MAX
 from kvgossip.config import KEY_BYTES_MAX
-from kvgossip.model.tallies.counted import NUMBER_MAX
+from kvgossip.model.crdt.counter import NUMBER_MAX
 from tests.docs.markdown import read, rows, section
 from tests.docs.nodes import has_curl, run_page
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip import Node
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.runtime import node as runtime
 from tests.runtime.peers import until
 

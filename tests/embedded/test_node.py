@@ -7,9 +7,9 @@ import pytest
 
 import kvgossip
 from kvgossip import Client, Conflict, Node
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.embedded import node as embedded
-from kvgossip.service import release
+from kvgossip.service import version_check as release
 from tests.runtime.peers import until
 
 

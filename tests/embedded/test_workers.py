@@ -10,12 +10,12 @@ from contextlib import AsyncExitStack
 import pytest
 
 from kvgossip import Node
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.embedded import local_discovery as places
 from kvgossip.embedded import node as embedded
-from kvgossip.embedded import places
 from kvgossip.embedded.log import EmbeddedLog
 from kvgossip.errors import KvGossipError
-from kvgossip.node.contract.effects import Event
+from kvgossip.node.interface.effects import Event
 from kvgossip.runtime import node as runtime
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from tests.runtime.peers import until

@@ -10,7 +10,7 @@ from threading import Event, Thread
 from typing import Any
 from urllib.parse import quote
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 
 CALL_TIMEOUT_S = 10.0
 ACKNOWLEDGED = (201, 204)

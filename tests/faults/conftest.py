@@ -9,7 +9,7 @@ from typing import NoReturn
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 
 MakeCluster = Callable[..., LocalCluster]
 

@@ -22,8 +22,8 @@ from threading import Event, Thread
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
-from kvgossip.runtime.links.websocket import OPENING_TIMEOUT_S
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S
 from tests.drawing import drawn
 from tests.faults.calls import Client, get, put, status
 from tests.faults.hostile_frames import BROKEN, FRAMES, ask_root, decoded, is_hello, may_write, proven

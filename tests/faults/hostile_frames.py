@@ -9,14 +9,14 @@ from dataclasses import replace
 import msgpack
 from hypothesis import strategies as st
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.config import FEATURES, FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError, RemoteError
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_entry, encode_entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.history.record import Source, VersionId, record_key
 from kvgossip.model.ids import Generation, Key, Kind, ReplicaId, StartNumber, check_key, is_history, make_key
-from kvgossip.model.stamp import Stamp
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.faults.raw_peer import NOBODY, RawPeer, cluster_secret

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvgossip.cli.demo.local_cluster import _environment
+from kvgossip.cli.local_cluster import _environment
 from tests.faults.calls import until
 from tests.faults.conftest import cannot_run, need
 

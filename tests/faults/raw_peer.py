@@ -7,11 +7,11 @@ from os import urandom
 from pathlib import Path
 from struct import pack, unpack
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.runtime.links.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, Introduction
-from kvgossip.runtime.links.tls_sign import TlsSign
+from kvgossip.runtime.transport.handshake import INSTANCE_BYTES, NONCE_BYTES, Handshake, Introduction
+from kvgossip.runtime.transport.tls_negotiation import TlsSign
 
 TIMEOUT_S = 5.0
 BINARY, TEXT, CONTINUATION, PING = 2, 1, 0, 9

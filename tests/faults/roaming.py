@@ -5,7 +5,7 @@ from http.client import HTTPException
 from random import Random
 from threading import Event, Thread
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Answer, Client, until
 from tests.releases.seen import siblings
 

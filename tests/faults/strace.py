@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.conftest import cannot_run, need
 
 WRITES = "write,pwrite64,writev,sendto,sendmsg"

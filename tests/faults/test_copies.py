@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, check_kept, converged, put, put_mv, siblings, status, until
 from tests.faults.conftest import MakeCluster
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import get, put
 from tests.faults.conftest import MakeCluster
 

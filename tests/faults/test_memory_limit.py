@@ -13,7 +13,7 @@ from secrets import token_hex
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.runtime.memory_limit import memory_groups, read_memory_limit
 from tests.faults.conftest import MakeCluster, cannot_run, need
 

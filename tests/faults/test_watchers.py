@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import call, converged, put, until
 from tests.faults.conftest import MakeCluster
 

@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot, first_counter
-from kvgossip.model.encoding import decode_clock, encode_clock
+from kvgossip.model.causality.dot import Dot, first_counter
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import ReplicaId
 from tests.model.values import LAWS, clocks, dots, mutated
 

@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.errors import ContextError
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.cluster_secret import ClusterSecret, mac
 from kvgossip.model.ids import ID_MAX, Key, Kind, ReplicaId, make_key
-from kvgossip.model.secret import ClusterSecret, mac
-from kvgossip.model.tokens.context import CONTEXT_CHARS_MAX, decode_context, encode_context
+from kvgossip.model.tokens.causal_context import CONTEXT_CHARS_MAX, decode_context, encode_context
 from tests.model.values import LAWS, covers
 
 SECRET = ClusterSecret.derive("test", b"sixteen bytes or more")

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
 from kvgossip.model.ids import ReplicaId
 from tests.model.values import LAWS, covers, dots, replicas
 

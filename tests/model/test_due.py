@@ -1,13 +1,13 @@
 """When an entry has to be looked at again."""
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.due import NEVER, TOMBSTONE, due_of
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, due_of
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import stamp_at
-from kvgossip.model.value import Value
 
 R1 = ReplicaId(1)
 

@@ -6,10 +6,15 @@ import pytest
 
 from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX
 from kvgossip.errors import EncodingError, KeyNameError, LimitError
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_clock, decode_entry, encode_entry, peek_stamp
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.intervals import Runs
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
+from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_entry, peek_stamp
 from kvgossip.model.ids import (
     Key,
     Kind,
@@ -26,11 +31,6 @@ from kvgossip.model.ids import (
     name_of,
     whole_of,
 )
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.runs import Runs
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE, Value
 from tests.model.values import KEYS
 
 R1, R2 = ReplicaId(1), ReplicaId(2)

@@ -5,16 +5,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.errors import EncodingError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock
-from kvgossip.model.frontier import FIRST, NO_FRONTIER, NUMBER_MAX, Frontier
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_clock
+from kvgossip.model.gc.horizon import FIRST, NO_FRONTIER, NUMBER_MAX, Frontier
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import STAMP_MAX, Stamp
-from kvgossip.model.value import Value
 from tests.model.values import LAWS, clocks, mutated, stamps
 
 R1, R2 = ReplicaId(1), ReplicaId(2)

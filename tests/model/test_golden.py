@@ -2,26 +2,26 @@
 
 import pytest
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter_shards import Part
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_clock, decode_entry, encode_clock, encode_entry
-from kvgossip.model.entry import Entry
-from kvgossip.model.frontier import Frontier
+from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_clock, encode_entry
+from kvgossip.model.encoding.members import decode_member, encode_member
+from kvgossip.model.gc.horizon import Frontier
 from kvgossip.model.ids import Address, Generation, Kind, ReplicaId, make_element, make_key, make_whole
-from kvgossip.model.kv import KvEntry
 from kvgossip.model.member import Member, MemberRow, MemberState, Standing
-from kvgossip.model.member_encoding import decode_member, encode_member
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.model.tallies.end import End
-from kvgossip.model.tallies.end_row import EndRow
-from kvgossip.model.tallies.tally import Part
-from kvgossip.model.tokens.context import decode_context, encode_context
-from kvgossip.model.value import Value
+from kvgossip.model.tokens.causal_context import decode_context, encode_context
 
 R1, R2 = ReplicaId(0x0102030405060708), ReplicaId(0xFFFEFDFCFBFAF9F8)
 DOT = Dot(R1, 300)

@@ -6,7 +6,8 @@ from random import Random
 import pytest
 
 from kvgossip.errors import EncodingError
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.conflicts import find_losers
 from kvgossip.model.history.point_in_time import Doubt, versions_at
 from kvgossip.model.history.policy import encode_policy, policy_key, purge_key
@@ -21,7 +22,6 @@ from kvgossip.model.history.record import (
     record_key,
 )
 from kvgossip.model.ids import check_key
-from kvgossip.model.value import Value
 
 RETENTION = Retention(1_000, 100, Dot(9, 1))
 RECORD = Record(

@@ -1,10 +1,10 @@
 """``kv``: which of two writes wins, on every node and in either order of arrival."""
 
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import Stamp, stamp_at
-from kvgossip.model.value import Value
 
 WALL_MS = 1_700_000_000_000
 

@@ -5,15 +5,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.errors import EncodingError
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_entry, encode_entry, written_bytes
-from kvgossip.model.entry import Entry, merge_entries
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.entry import Entry, merge_entries
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry, encode_entry, written_bytes
 from kvgossip.model.ids import Kind
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.model.value import Value
 from tests.model.values import END_ROW, ENTRIES, KEYS, LAWS, mutated
 
 kinds = pytest.mark.parametrize("kind", list(ENTRIES), ids=lambda kind: getattr(kind, "name", kind))

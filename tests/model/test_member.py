@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.errors import EncodingError
+from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import (
     ADDRESS_CHARS_MAX,
@@ -24,7 +25,6 @@ from kvgossip.model.member import (
     MemberState,
     Standing,
 )
-from kvgossip.model.member_encoding import decode_member, encode_member
 from tests.model.values import LAWS, member_rows, members, mutated, standings
 
 MEMBER = Member(

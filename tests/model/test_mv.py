@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvEntry, Sibling, find_repeated, write_mv
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.mv import CONTEXT_RUNS_MAX, MvEntry, Sibling, find_repeated, write_mv
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
 from tests.drawing import examples
 from tests.model.values import LAWS
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.model.rights import EVERYTHING, Act, Right, RightError, Rights
+from kvgossip.model.permissions import EVERYTHING, Act, Right, RightError, Rights
 
 texts = st.text('a/ "\n\t%é', max_size=4)
 keyed = st.builds(Right, st.sampled_from([Act.READ, Act.WRITE]), texts)

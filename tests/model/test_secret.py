@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Kind, ReplicaId, make_key
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.tokens.context import decode_context, encode_context
+from kvgossip.model.tokens.causal_context import decode_context, encode_context
 
 TYPED = "ein geheimer Schlüssel"
 CLEAN = ClusterSecret.derive("c", TYPED.encode())

@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvgossip.errors import TokenError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot, first_counter
-from kvgossip.model.frontier import FIRST, Frontier
+from kvgossip.model.causality.dot import Dot, first_counter
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.gc.horizon import FIRST, Frontier
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.tokens.session import Session, decode_session, encode_session
+from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
 from tests.node.hand import SECRET
 
 dots = st.builds(Dot, st.integers(1, 3).map(ReplicaId), st.integers(1, 60))

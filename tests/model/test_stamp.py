@@ -6,13 +6,8 @@ from hypothesis import strategies as st
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_entry, encode_entry
-from kvgossip.model.ids import Kind, ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import (
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import (
     STAMP_MAX,
     STAMP_ZERO,
     Stamp,
@@ -22,7 +17,12 @@ from kvgossip.model.stamp import (
     stamp_at,
     stamp_ms,
 )
-from kvgossip.model.value import Value
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry, encode_entry
+from kvgossip.model.ids import Kind, ReplicaId
 from tests.model.values import KEYS, LAWS
 
 WALL_MS = 1_700_000_000_000

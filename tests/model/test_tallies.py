@@ -5,14 +5,14 @@ from random import Random
 
 import pytest
 
-from kvgossip.model.dot import Dot
-from kvgossip.model.entry import merge_entries
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.crdt.counter import CountedEntry, Plain, number_of, shown_value
+from kvgossip.model.crdt.entry import merge_entries
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mutations import Moment, added, element_replaced, renewed, replaced
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import stamp_at
-from kvgossip.model.tallies.changing import Moment, added, element_replaced, renewed, replaced
-from kvgossip.model.tallies.counted import CountedEntry, Plain, number_of, shown_value
-from kvgossip.model.value import Value
 from tests.drawing import examples
 
 NOW_MS = 1_000

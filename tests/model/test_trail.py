@@ -1,13 +1,13 @@
 """A version names the writes that it has overtaken, and no others."""
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.trail import OVERTAKEN_MAX, trail_of
-from kvgossip.model.value import Value
+from kvgossip.model.superseded_dots import OVERTAKEN_MAX, trail_of
 
 R1, R2 = ReplicaId(1), ReplicaId(2)
 

@@ -3,16 +3,16 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.entry import Entry, merge_entries
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.entry import Entry, merge_entries
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.gc.resurrection import find_dead, with_graves, without_dead
 from kvgossip.model.ids import Kind, ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.model.value import Value
-from kvgossip.model.verdict import find_dead, with_graves, without_dead
 from tests.model.values import ENTRIES, LAWS
 
 R1, R2 = ReplicaId(1), ReplicaId(2)

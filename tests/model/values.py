@@ -5,10 +5,18 @@ from dataclasses import replace
 from hypothesis import settings
 from hypothesis import strategies as st
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.counter import CountedEntry, Plain
+from kvgossip.model.crdt.counter_shards import Part, Tally
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import (
     COLLECTIONS,
     Address,
@@ -20,15 +28,7 @@ from kvgossip.model.ids import (
     make_key,
     make_whole,
 )
-from kvgossip.model.kv import KvEntry
 from kvgossip.model.member import Load, Member, MemberRow, MemberState, Standing
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.tallies.counted import CountedEntry, Plain
-from kvgossip.model.tallies.end import End
-from kvgossip.model.tallies.end_row import EndRow
-from kvgossip.model.tallies.tally import Part, Tally
-from kvgossip.model.value import Value
 from tests.drawing import examples
 
 LAWS = settings(max_examples=examples(300), deadline=None, print_blob=True)

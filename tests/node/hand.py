@@ -5,17 +5,17 @@ from dataclasses import replace
 from random import Random
 
 from kvgossip.config import FEATURES, Tuning
-from kvgossip.model.encoding import encode_clock
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, Key, Kind, StartNumber, make_key
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Arrived, Commit, Done, Event, Notify, Now, Send
-from kvgossip.node.contract.results import Outcomes, Result, Ticket, Written
+from kvgossip.node.interface.effects import Arrived, Commit, Done, Event, Notify, Now, Send
+from kvgossip.node.interface.results import Outcomes, Result, Ticket, Written
 from kvgossip.node.replica import NodeProfile, Replica
-from kvgossip.node.writing.changes import Write
-from kvgossip.node.writing.clock_record import META_CLOCK, read_clock
-from kvgossip.node.writing.rows import RowError
-from kvgossip.store.base import Batch
+from kvgossip.node.write_path.clock_record import META_CLOCK, read_clock
+from kvgossip.node.write_path.committed_rows import RowError
+from kvgossip.node.write_path.operations import Write
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m

@@ -4,7 +4,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.links.send_queue import ByteBudget, SendQueue
+from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.aggregate import METRICS
-from kvgossip.node.vital_signs import Vitals
+from kvgossip.node.health import Vitals
 from tests.node.hand import Hand, kv, run
 
 NODES = 5

@@ -1,6 +1,6 @@
 """A large entry that could not be fetched: no clock speaks for what was not merged (found by seed 77)."""
 
-from kvgossip.node.contract.effects import Send
+from kvgossip.node.interface.effects import Send
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, mv, run, with_tuning

@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvgossip.model.dot import Dot
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.contract.status import Copies
-from kvgossip.node.copies import FIRST_ASKED, Goal, Part
+from kvgossip.model.causality.dot import Dot
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.interface.status import Copies
+from kvgossip.node.replication.write_acks import FIRST_ASKED, Goal, Part
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from kvgossip.wire.messages import RumorPush

@@ -3,17 +3,17 @@
 from collections.abc import Sequence
 
 from kvgossip.errors import CorruptRowError, ReadFailedError
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
-from kvgossip.model.frontier import FIRST
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Event, Notify
-from kvgossip.node.contract.results import Written
-from kvgossip.node.writing.journal import Journal
-from kvgossip.store.base import Batch
+from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effects import Event, Notify
+from kvgossip.node.interface.results import Written
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages as m
 from tests.node.hand import SECRET, Hand, kv, mv, run

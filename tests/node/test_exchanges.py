@@ -6,12 +6,12 @@ import pytest
 
 from kvgossip.config import CLOCK_RANGES_MAX
 from kvgossip.errors import StoreFullError
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Arrived, Send, Way
-from kvgossip.node.writing import staging
-from kvgossip.node.writing.changes import Write
+from kvgossip.node.interface.effects import Arrived, Send, Way
+from kvgossip.node.write_path import group_commit as staging
+from kvgossip.node.write_path.operations import Write
 from kvgossip.store import memory
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m

@@ -5,23 +5,23 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.due import TOMBSTONE
-from kvgossip.model.frontier import Frontier
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_MAX
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.gc.deadline import TOMBSTONE
+from kvgossip.model.gc.horizon import Frontier
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState
-from kvgossip.model.stamp import STAMP_MAX
-from kvgossip.node.contract.results import Ticket
-from kvgossip.node.contract.status import Census
-from kvgossip.node.copies import Goal
-from kvgossip.node.forgetting.forgetting import _Walk
-from kvgossip.node.machines import Machines
-from kvgossip.node.members.catching_up import Stage
-from kvgossip.node.members.leaving import _Leave
-from kvgossip.node.members.search import SearchRecord
-from kvgossip.node.watches.watch import News, Target, Watch
-from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
+from kvgossip.node.components import Machines
+from kvgossip.node.gc.tombstone_collector import _Walk
+from kvgossip.node.interface.results import Ticket
+from kvgossip.node.interface.status import Census
+from kvgossip.node.lifecycle.bootstrap import Stage
+from kvgossip.node.lifecycle.graceful_leave import _Leave
+from kvgossip.node.membership.seed_discovery import SearchRecord
+from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.watches.cursor import News, Target, Watch
+from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
 from kvgossip.wire.messages import WriteAsk
 from tests.node.hand import Hand, kv, run
 

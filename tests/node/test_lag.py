@@ -8,19 +8,19 @@ from random import Random
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.contract.status import Lag, LagReason
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.lag.estimates import SAMPLE_COUNT_MAX, HashCoverage, LogBacklog
 from kvgossip.node.lag.meter import SAMPLE_INTERVAL_MS
 from kvgossip.node.lag.row_deficit import OVERDUE_MS, PEAK_MS, RowDeficit
-from kvgossip.node.members.catching_up import META_RESTORED
-from kvgossip.node.vital_signs import Vitals
-from kvgossip.node.writing.changes import Write
-from kvgossip.store.base import HASH_MAX
+from kvgossip.node.lifecycle.bootstrap import META_RESTORED
+from kvgossip.node.write_path.operations import Write
+from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire import codec
 from kvgossip.wire.messages import RumorPush
 from tests.node.hand import WALL_MS, Hand, kv, roots, with_tuning

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.roster import Role, Roster
+from kvgossip.node.component_registry import Role, Roster
+from kvgossip.node.interface.effects import Now
 from tests.node.hand import Hand, kv
 
 

@@ -5,14 +5,14 @@ from collections.abc import Sequence
 import pytest
 
 from kvgossip.config import ENTRY_BYTES_MAX, VALUE_BYTES_MAX
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry
-from kvgossip.model.stamp import stamp_at
-from kvgossip.model.value import Value
 from kvgossip.wire import messages as m
 from tests.node.hand import WALL_MS, Hand, kv, mv, roots, run
 

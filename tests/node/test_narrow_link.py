@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from kvgossip.node.contract.effects import Send
+from kvgossip.node.interface.effects import Send
 from tests.node.hand import Hand, kv, roots
 
 BYTES_A_MS = 32

@@ -3,21 +3,22 @@
 import pytest
 
 from kvgossip.config import TYPES_SINCE
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.crdt.counter import NUMBER_MAX, CountedEntry
+from kvgossip.model.crdt.counter_shards import Part
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mutations import Moment, element_replaced
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.encoding.registers import removed_element
+from kvgossip.model.idempotency_record import receipt_key
 from kvgossip.model.ids import Kind, ReplicaId, make_element, make_whole
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.plain_encoding import removed_element
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.tallies.changing import Moment, element_replaced
-from kvgossip.model.tallies.counted import NUMBER_MAX, CountedEntry
-from kvgossip.model.tallies.receipt import receipt_key
-from kvgossip.model.tallies.tally import Part
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Outcomes, Refusal, Refused, Unneeded, Written
-from kvgossip.node.writing import ends, numbers
-from kvgossip.node.writing.changes import Add, Condition, Drop, Touch, Write
-from kvgossip.node.writing.lookout import Lookout
+from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Unneeded, Written
+from kvgossip.node.write_path import collection_expiry as ends
+from kvgossip.node.write_path import counter_writes as numbers
+from kvgossip.node.write_path.operations import Add, Condition, Drop, Touch, Write
+from kvgossip.node.write_path.scan_hints import Lookout
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, mv, roots, run
 

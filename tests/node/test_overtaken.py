@@ -2,14 +2,14 @@
 
 import pytest
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.contract.results import Outcomes
-from kvgossip.node.writing.changes import Write
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.interface.results import Outcomes
+from kvgossip.node.write_path.operations import Write
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, mv, run

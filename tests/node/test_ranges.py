@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.sim.tallies import ranges
+from kvgossip.sim.datatypes import ranges
 
 
 @pytest.mark.sampled(1)

@@ -7,8 +7,8 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.ids import Key
-from kvgossip.node.recount import STEP_ROWS
-from kvgossip.store.base import Batch, RowChange
+from kvgossip.node.scrubber import STEP_ROWS
+from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 from tests.node.hand import SECRET, Hand, kv, mv, roots, run
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.config import CHUNK_BYTES
-from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import Write
-from kvgossip.protocol.exchanges.window import DISTANT_BYTES_FIRST
+from kvgossip.model.crdt.value import Value
+from kvgossip.node.write_path.operations import Write
+from kvgossip.protocol.anti_entropy.request_window import DISTANT_BYTES_FIRST
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, run, with_tuning
 from tests.node.slow_links import SlowLinks

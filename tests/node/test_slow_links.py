@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.config import FEATURES, Tuning
-from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import Write
+from kvgossip.model.crdt.value import Value
+from kvgossip.node.write_path.operations import Write
 from kvgossip.wire.messages import RumorPush
 from tests.node.hand import Hand, kv, roots, run, with_tuning
 from tests.node.slow_links import SlowLinks

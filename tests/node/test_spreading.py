@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.contract.results import Left
-from kvgossip.node.members.leaving import LEAVE_TIMEOUT_MS
-from kvgossip.node.writing.changes import Write
-from kvgossip.protocol.missed import HEALING_MS
+from kvgossip.model.crdt.value import Value
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.interface.results import Left
+from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.node.write_path.operations import Write
+from kvgossip.protocol.gossip.log_replay import HEALING_MS
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, mv, roots, run, with_tuning

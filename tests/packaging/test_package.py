@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess, free_addresses
+from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 
 pytestmark = pytest.mark.package
 

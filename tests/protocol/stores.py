@@ -12,19 +12,19 @@ from random import Random
 
 from kvgossip.config import RumorTargets, Tuning
 from kvgossip.errors import EncodingError, RemoteError
-from kvgossip.model.clock import NodeClock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.entry import Entry, merge_entries
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_entry, encode_clock, encode_entry
-from kvgossip.model.entry import Entry, merge_entries
+from kvgossip.model.encoding.entries import decode_entry, encode_clock, encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.protocol.exchanges.answers import ExchangeAnswers
-from kvgossip.protocol.exchanges.exchange import Exchange, Phase, Snapshot
+from kvgossip.protocol.anti_entropy.initiator import Exchange, Phase, Snapshot
+from kvgossip.protocol.anti_entropy.responder import ExchangeAnswers
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.store.base import Batch, RowChange
+from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m

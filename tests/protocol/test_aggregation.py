@@ -12,8 +12,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.aggregate import NO_MASS, Aggregate, Mass, mass_of
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Load
-from kvgossip.protocol.aggregation import FIRST_MS, JOINS_MAX, JUMP_MAX, LATE_MS, ROUND_MS, epoch_ms
-from kvgossip.protocol.push_sum import ANSWER_TIMEOUT_MS, TRIES_MAX
+from kvgossip.protocol.aggregation.epochs import FIRST_MS, JOINS_MAX, JUMP_MAX, LATE_MS, ROUND_MS, epoch_ms
+from kvgossip.protocol.aggregation.push_sum import ANSWER_TIMEOUT_MS, TRIES_MAX
 from kvgossip.wire.codec import EPOCH_MAX
 from kvgossip.wire.messages import AggregateAnswer, AggregatePush
 from tests.protocol.aggregating import Cluster, Node, loads, off_by, run_epoch

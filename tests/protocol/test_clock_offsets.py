@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.protocol.clock_offsets import ClockOffsets
+from kvgossip.protocol.clock_skew import ClockOffsets
 
 DAY_MS = 86_400_000
 HOUR_MS = 3_600_000

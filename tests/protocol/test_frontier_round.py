@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from kvgossip.model.clock import NodeClock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.digest import bytes_digest
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock
+from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.stamp import Stamp
-from kvgossip.protocol.frontier_round import AGAIN_MS, ROUND_MS_MAX, FrontierRounds, Witness
+from kvgossip.protocol.gc_agreement import AGAIN_MS, ROUND_MS_MAX, FrontierRounds, Witness
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages as m
 

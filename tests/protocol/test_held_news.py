@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.held_news import HeldNews
+from kvgossip.protocol.gossip.deferred_rumors import HeldNews
 from kvgossip.wire.messages import NOT_ALL, LogNote
 from tests.protocol.stores import with_tuning
 

@@ -2,10 +2,10 @@
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
-from kvgossip.protocol.held_news import HeldNews
-from kvgossip.protocol.missed import LOG_BYTES_MAX
+from kvgossip.protocol.gossip.deferred_rumors import HeldNews
+from kvgossip.protocol.gossip.log_replay import LOG_BYTES_MAX
+from kvgossip.protocol.gossip.replication_log import LogPeer, WriteLog
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.write_log import LogPeer, WriteLog
 from kvgossip.wire.messages import Carried, LogNote
 
 PEER = Address("n2:1")

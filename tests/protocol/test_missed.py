@@ -5,7 +5,14 @@ from itertools import count
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.missed import HEALING_MS, LINK_MS, MISSED_SEQUENCES, PUSHES_MAX, TRIES_MAX, Missed
+from kvgossip.protocol.gossip.log_replay import (
+    HEALING_MS,
+    LINK_MS,
+    MISSED_SEQUENCES,
+    PUSHES_MAX,
+    TRIES_MAX,
+    Missed,
+)
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import MISSED_NOTE, Carried, RumorAnswer, RumorPush
 from tests.protocol.stores import kv, with_tuning

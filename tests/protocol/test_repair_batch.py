@@ -6,11 +6,11 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.exchanges.exchange import Phase
-from kvgossip.protocol.exchanges.window import LOCAL_REQUESTS, PeerLink, Window
-from kvgossip.protocol.missed import MISSED_SEQUENCES, PUSHES_MAX, Missed
+from kvgossip.protocol.anti_entropy.initiator import Phase
+from kvgossip.protocol.anti_entropy.request_window import LOCAL_REQUESTS, PeerLink, Window
+from kvgossip.protocol.flow_control.repair_batch import backlog_parts, exchange_parts
+from kvgossip.protocol.gossip.log_replay import MISSED_SEQUENCES, PUSHES_MAX, Missed
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.repair_batch import backlog_parts, exchange_parts
 from kvgossip.wire import messages as m
 from tests.protocol.stores import Side, Wire, assert_converged, kv
 

@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from kvgossip.config import RumorTargets, Tuning
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key, ReplicaId
+from kvgossip.protocol.gossip.rumor_mongering import LARGE_PUSHES_MAX, PUSHES_MAX, TIMEOUTS_MAX, RumorMonger
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.rumor import LARGE_PUSHES_MAX, PUSHES_MAX, TIMEOUTS_MAX, RumorMonger
 from kvgossip.wire.messages import Carried, Offer, RumorAnswer, RumorPush
 from tests.protocol.stores import kv
 from tests.protocol.stores import with_tuning as with_any_tuning

@@ -5,10 +5,10 @@ from functools import partial
 from kvgossip.config import CHUNK_BYTES, MERGED_ENTRY_BYTES_MAX, Tuning
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.bandwidth import Bandwidth
+from kvgossip.protocol.chunk_fetcher import BUSY_TRIES_MAX, SUSPENDED_MS, TRIES_MAX, Outcome, Transfers
 from kvgossip.protocol.chunk_server import SERVED_KEPT_MS, ChunkServer
+from kvgossip.protocol.flow_control.token_bucket import Bandwidth
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.transfer import BUSY_TRIES_MAX, SUSPENDED_MS, TRIES_MAX, Outcome, Transfers
 from kvgossip.wire.messages import Chunk, ChunkAsk, Offer
 from tests.protocol.stores import kv, with_tuning
 

@@ -2,8 +2,19 @@
 
 from kvgossip.config import CHUNK_BYTES
 from kvgossip.model.ids import Address
-from kvgossip.protocol.backlog import LARGE_BYTES, SLOW_BYTES_PER_MS, STALL_MS_MAX, Backlog, PushTimer
-from kvgossip.protocol.window import QUEUE_MS, WINDOW_BYTES_FIRST, WINDOW_BYTES_MIN, Window
+from kvgossip.protocol.flow_control.congestion_window import (
+    QUEUE_MS,
+    WINDOW_BYTES_FIRST,
+    WINDOW_BYTES_MIN,
+    Window,
+)
+from kvgossip.protocol.flow_control.retransmission import (
+    LARGE_BYTES,
+    SLOW_BYTES_PER_MS,
+    STALL_MS_MAX,
+    Backlog,
+    PushTimer,
+)
 
 A, B = Address("a:1"), Address("b:1")
 BYTES_MAX = 2 << 20

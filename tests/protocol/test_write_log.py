@@ -4,11 +4,10 @@ from random import Random
 
 import pytest
 
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
-from kvgossip.protocol.missed import MISSED_SEQUENCES
-from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.write_log import (
+from kvgossip.protocol.gossip.log_replay import MISSED_SEQUENCES
+from kvgossip.protocol.gossip.replication_log import (
     BURST_MS_MAX,
     GATHER_MS,
     LOG_SEQUENCES,
@@ -16,6 +15,7 @@ from kvgossip.protocol.write_log import (
     LogPeer,
     WriteLog,
 )
+from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
 from tests.protocol.stores import kv, with_tuning
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.zones import choose_by_zone
+from kvgossip.protocol.peer_selection import choose_by_zone
 
 NEAR = tuple(Address(f"near{i}:1") for i in range(8))
 FAR = tuple(Address(f"far{i}:1") for i in range(16))

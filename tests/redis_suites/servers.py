@@ -3,7 +3,7 @@
 import subprocess
 from dataclasses import dataclass
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
+from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 
 TIMEOUT_S = 120
 

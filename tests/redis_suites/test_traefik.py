@@ -7,7 +7,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from tests.faults.calls import until
 from tests.redis_suites.conftest import MakeServers
 from tests.redis_suites.installation import traefik

@@ -12,7 +12,7 @@ from http.client import HTTPException
 from random import Random
 from threading import Event, Thread
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Answer, Client
 from tests.releases.history import Stamp, Write, find_wrong
 from tests.releases.nodes import wait_until

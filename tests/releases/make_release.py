@@ -22,7 +22,7 @@ from secrets import token_hex
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, members, status
 from tests.releases.nodes import (
     DEADLINE_S,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvgossip.cli.demo.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
+from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
 from tests.faults.calls import call, status, until
 
 DEADLINE_S = 60.0

@@ -2,7 +2,7 @@
 
 from redis import Redis
 
-from kvgossip.cli.demo.local_cluster import NodeProcess, free_addresses
+from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 from tests.releases.nodes import DEADLINE_S
 
 BINARY = bytes(range(256))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Client, call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster
 from tests.releases.redis_values import check_redis_values, redis_flags

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
-from kvgossip.runtime.links.refusal import RELEASE_IS_OUTDATED
+from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.runtime.transport.rejection_messages import RELEASE_IS_OUTDATED
 from tests.faults.calls import call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster, alive, wait_until
 from tests.releases.release import FIRST, PRESENT, SECOND, THIRD, Release

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from tests.faults.calls import status
 from tests.releases.load import Load
 from tests.releases.nodes import FRONTIER_INTERVAL, Code, MixedCluster, wait_forgotten

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security.certificate import Certificate, CertificateFiles
+from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from tests.between import Decrypter, running
 from tests.faults.calls import put, status
 from tests.releases.nodes import DEADLINE_S, Code, MixedCluster, know_each_other, wait_until

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
+from kvgossip.cli.local_cluster import TUNING_PREFIX, NodeProcess, free_addresses
 from tests.faults.calls import call, holds, members, put, status
 from tests.releases.nodes import MixedCluster, wait_until
 from tests.releases.release import PRESENT, RELEASES

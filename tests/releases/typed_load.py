@@ -13,7 +13,7 @@ from random import Random
 from threading import Event
 from typing import NamedTuple
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Answer, Client
 
 PAUSE_S = 0.01

@@ -10,10 +10,10 @@ import uvloop
 
 from kvgossip.resp.server import start_redis
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.links.websocket import bind
-from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.transport.websocket import bind
 from tests.api.served import TIMEOUT_S, Served, serving
 from tests.faults.calls import until
 

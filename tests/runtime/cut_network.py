@@ -8,9 +8,9 @@ import asyncio
 import subprocess
 from random import Random
 
-from kvgossip.runtime.links import link as link_module
-from kvgossip.runtime.links import transport as transport_module
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import link as link_module
+from kvgossip.runtime.transport import transport as transport_module
 from tests.runtime.peers import Peer, until
 
 

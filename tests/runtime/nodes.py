@@ -7,13 +7,13 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from kvgossip.config import Tuning
-from kvgossip.model.entry import Entry
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, Kind, make_key
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Written
-from kvgossip.runtime.measuring.log import Log
+from kvgossip.node.interface.results import Written
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.telemetry.log import Log
 from tests.runtime.peers import until
 
 QUICK = Tuning(exchange_interval_ms=1_000, probe_interval_ms=300, probe_timeout_ms=100, seed_interval_ms=500)

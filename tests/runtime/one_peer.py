@@ -2,7 +2,7 @@
 
 import asyncio
 
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 from tests.runtime.peers import Peer
 
 

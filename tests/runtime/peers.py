@@ -8,18 +8,18 @@ from os import urandom
 from random import Random
 from types import TracebackType
 
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.node.contract.effects import Event, Lane
+from kvgossip.node.interface.effects import Event, Lane
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.names import Names
-from kvgossip.runtime.links.adaptation import LinkPolicy
-from kvgossip.runtime.links.faults import Faults
-from kvgossip.runtime.links.handshake import Introduction
-from kvgossip.runtime.links.transport import Handlers, Transport
-from kvgossip.runtime.links.websocket import PeerSocket, bind
-from kvgossip.runtime.loop import run
-from kvgossip.security.port_tls import PortTls
+from kvgossip.runtime.addresses.resolver import Names
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.handshake import Introduction
+from kvgossip.runtime.transport.transport import Handlers, Transport
+from kvgossip.runtime.transport.wan_tuning import LinkPolicy
+from kvgossip.runtime.transport.websocket import PeerSocket, bind
+from kvgossip.security.tls.contexts import PortTls
 
 
 async def until(claim: Callable[[], bool], *, timeout_s: float = 8.0) -> None:

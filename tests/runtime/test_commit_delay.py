@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.runtime.commit_delay import DELAY_S_MAX, ROWS_MAX, ROWS_MIN, CommitDelay
+from kvgossip.runtime.disk.commit_delay import DELAY_S_MAX, ROWS_MAX, ROWS_MIN, CommitDelay
 
 
 def after_a_commit(row_count: int) -> CommitDelay:

@@ -10,10 +10,10 @@ from threading import Event as Gate
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.node.contract.effects import Event
-from kvgossip.runtime import compactor as module
-from kvgossip.runtime.compactor import Compactor
-from kvgossip.runtime.loop import run
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.disk import compactor as module
+from kvgossip.runtime.disk.compactor import Compactor
+from kvgossip.runtime.event_loop import run
 from kvgossip.store.rocks.store import Compacted, RocksStore
 from tests.runtime.peers import until
 from tests.store.rows import SEED

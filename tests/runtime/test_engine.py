@@ -13,20 +13,20 @@ from typing import cast
 import pytest
 
 from kvgossip.errors import KvGossipError
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Effect, Now
-from kvgossip.node.contract.results import Outcomes, Refusal, Refused, Result, Written
+from kvgossip.node.interface.effects import Effect, Now
+from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Result, Written
 from kvgossip.node.replica import Replica
-from kvgossip.node.writing.changes import Write
-from kvgossip.runtime import commit_delay
+from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime import engine as engine_module
+from kvgossip.runtime.disk import commit_delay
 from kvgossip.runtime.engine import HELD_S, WRITES_WAITING_MAX, Engine
-from kvgossip.runtime.loop import run
-from kvgossip.runtime.measuring.log import Log
-from kvgossip.runtime.measuring.measures import Measures
+from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.read_cache import ReadCache
-from kvgossip.store.base import Batch
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.telemetry.metrics import Measures
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import QUICK, Loopback, cluster, kv, started
 from tests.runtime.peers import until

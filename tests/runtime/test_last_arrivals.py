@@ -6,7 +6,7 @@ from select import select
 
 import pytest
 
-from kvgossip.runtime.listening.last_arrivals import accept_last
+from kvgossip.runtime.listeners.accept_drain import accept_last
 from tests.faults.conftest import need
 
 

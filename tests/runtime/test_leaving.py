@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 from tests.runtime.nodes import Loopback, cluster
 from tests.runtime.peers import until
 

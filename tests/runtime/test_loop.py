@@ -4,7 +4,7 @@ import gc
 
 import pytest
 
-from kvgossip.runtime.loop import LARGE_COMMIT_ROWS, freeze_what_started, pause_collections, run
+from kvgossip.runtime.event_loop import LARGE_COMMIT_ROWS, freeze_what_started, pause_collections, run
 from tests.runtime.peers import until
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberState, Standing
-from kvgossip.node.contract.effects import Event, MemberEvent
+from kvgossip.node.interface.effects import Event, MemberEvent
 from kvgossip.runtime import member_feed
 from kvgossip.runtime.member_feed import EndReason, MemberEventKind, MemberFeed
 

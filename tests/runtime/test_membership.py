@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.ids import format_id
-from kvgossip.node.contract.effects import MemberEvent
-from kvgossip.runtime.loop import run
-from kvgossip.runtime.measuring import vitals
+from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.settings import SettingsError
+from kvgossip.runtime.telemetry import resource_usage as vitals
 from tests.runtime.nodes import PRODUCTION, Loopback, pair_on_disk, started
 from tests.runtime.peers import until
 

@@ -6,9 +6,9 @@ import pytest
 from rocksdict import Cache
 
 from kvgossip.config import Tuning
-from kvgossip.runtime import start
+from kvgossip.runtime import startup as start
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
-from kvgossip.store.rocks import opening
+from kvgossip.store.rocks import database as opening
 from tests.api.served import disk_node, serving
 
 MIB = 1 << 20

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from kvgossip.errors import CommitRefusedError, StoreFullError
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused, Written
-from kvgossip.node.contract.status import Checked
-from kvgossip.node.writing.changes import Add
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.node.interface.results import Refusal, Refused, Written
+from kvgossip.node.interface.status import Checked
+from kvgossip.node.write_path.operations import Add
 from kvgossip.runtime import node as node_module
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import SettingsError
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.runtime.nodes import Loopback, alive, cluster, cut, kv, pair_on_disk, started
 from tests.runtime.peers import until

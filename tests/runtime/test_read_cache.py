@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvgossip.runtime.read_cache import OVERHEAD_BYTES, RECENT_MAX, Cached, ReadCache
-from kvgossip.store.base import RowChange
+from kvgossip.store.interface import RowChange
 
 
 def read(cache: ReadCache, key: bytes, size: int = 100, request: bytes = b"") -> bool:

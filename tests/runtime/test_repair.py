@@ -5,10 +5,10 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from kvgossip.errors import CorruptRowError
-from kvgossip.model.value import Value
-from kvgossip.runtime.loop import run
-from kvgossip.store.rocks.records import Family
+from kvgossip.model.crdt.value import Value
+from kvgossip.runtime.event_loop import run
 from kvgossip.store.rocks.repair import repair_directory
+from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import Loopback, kv, pair_on_disk, started
 from tests.runtime.peers import until

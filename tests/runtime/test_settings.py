@@ -11,8 +11,8 @@ import pytest
 from kvgossip.config import Profile, Tuning
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
 from kvgossip.runtime.addresses.origin import Origin
-from kvgossip.runtime.links.websocket import bind
 from kvgossip.runtime.settings import Settings, SettingsError
+from kvgossip.runtime.transport.websocket import bind
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvgossip.runtime import turns
+from kvgossip.runtime import time_slices as turns
 
 
 def test_a_crowd_is_spread_over_iterations_and_a_cancelled_one_blocks_nobody(

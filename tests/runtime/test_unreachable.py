@@ -8,11 +8,11 @@ from typing import cast
 import pytest
 
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.node.contract.effects import Event
-from kvgossip.node.contract.status import MemberStatus
-from kvgossip.runtime import unreachable
-from kvgossip.runtime.joining import Joining
-from kvgossip.runtime.unreachable import UnreachableLog
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.status import MemberStatus
+from kvgossip.runtime import unreachable_log as unreachable
+from kvgossip.runtime.join_status import Joining
+from kvgossip.runtime.unreachable_log import UnreachableLog
 from tests.protocol.members.tables import member
 from tests.runtime.nodes import Loopback, alive, started
 from tests.runtime.peers import until

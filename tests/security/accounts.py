@@ -3,7 +3,7 @@
 from base64 import b64encode
 from pathlib import Path
 
-from kvgossip.security.proof import PasswordHash, token_hash
+from kvgossip.security.auth.password_hash import PasswordHash, token_hash
 
 
 def password(text: str) -> str:

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security.accounts_edit import with_account, with_lines, without_account
-from kvgossip.security.accounts_file import Listed, parse_accounts
+from kvgossip.security.auth.accounts_edit import with_account, with_lines, without_account
+from kvgossip.security.auth.accounts_file import Listed, parse_accounts
 
 TEXT = """\
 # the team

@@ -4,9 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.model.rights import Act, Right
-from kvgossip.security import accounts_file
-from kvgossip.security.accounts_file import AccountsError, line_of, parse_accounts, parse_right, read_accounts
+from kvgossip.model.permissions import Act, Right
+from kvgossip.security.auth import accounts_file
+from kvgossip.security.auth.accounts_file import (
+    AccountsError,
+    line_of,
+    parse_accounts,
+    parse_right,
+    read_accounts,
+)
 from tests.security.accounts import password, token
 
 PATH = Path("etc/accounts")

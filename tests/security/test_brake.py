@@ -1,7 +1,7 @@
 import pytest
 
-from kvgossip.security import brake
-from kvgossip.security.brake import FORGET_S, FREE_COUNT, PAUSE_S_MAX, Brake, place_of
+from kvgossip.security.auth import login_throttle as brake
+from kvgossip.security.auth.login_throttle import FORGET_S, FREE_COUNT, PAUSE_S_MAX, Brake, place_of
 
 
 @pytest.mark.parametrize(

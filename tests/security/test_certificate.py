@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509 import load_pem_x509_certificate
 
-from kvgossip.security.certificate import Certificate, CertificateError, CertificateFiles
+from kvgossip.security.tls.certificate import Certificate, CertificateError, CertificateFiles
 from tests.security.certificates import NAMES, write_authority, write_certificate, write_pair
 
 

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from kvgossip.runtime.loop import run
-from kvgossip.security import door as door_module
-from kvgossip.security.certificate import Certificate, CertificateFiles
-from kvgossip.security.door import Door
+from kvgossip.runtime.event_loop import run
+from kvgossip.security.tls import acceptor as door_module
+from kvgossip.security.tls.acceptor import Door
+from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from tests.security.certificates import write_certificate
 
 Run = Callable[[Coroutine[None, None, None]], None]

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from kvgossip.model.rights import Act, Right
-from kvgossip.security import guesses
-from kvgossip.security.accounts_file import AccountsError
-from kvgossip.security.brake import FREE_COUNT
-from kvgossip.security.guard import Guard, Refusal, UnknownClientError
-from kvgossip.security.proof import PasswordHash
+from kvgossip.model.permissions import Act, Right
+from kvgossip.security.auth import password_verifier as guesses
+from kvgossip.security.auth.accounts_file import AccountsError
+from kvgossip.security.auth.authenticator import Guard, Refusal, UnknownClientError
+from kvgossip.security.auth.login_throttle import FREE_COUNT
+from kvgossip.security.auth.password_hash import PasswordHash
 from tests.security.accounts import basic, password, token, write_accounts
 
 HERE = "192.0.2.1"

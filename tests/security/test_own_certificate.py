@@ -7,13 +7,13 @@ from http.client import HTTPSConnection
 
 import pytest
 
-from kvgossip.security.certificate import (
+from kvgossip.security.tls.certificate import (
     CertificateError,
     hash_seen_by_dialler,
     hash_shown_on,
     new_client_context,
 )
-from kvgossip.security.own_certificate import make_certificate
+from kvgossip.security.tls.self_signed import make_certificate
 
 
 def shown_to_a_blocking_client(there: tuple[str, int]) -> bytes:
@@ -46,7 +46,7 @@ def test_neither_the_certificate_nor_its_key_is_ever_written_to_a_file() -> None
     """The process may not write a single byte to a file, also not to one in memory."""
     program = (
         "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0));"
-        "from kvgossip.security.own_certificate import make_certificate; make_certificate()"
+        "from kvgossip.security.tls.self_signed import make_certificate; make_certificate()"
     )
     subprocess.run([sys.executable, "-B", "-c", program], check=True)
 
@@ -54,6 +54,6 @@ def test_neither_the_certificate_nor_its_key_is_ever_written_to_a_file() -> None
 def test_where_the_certificate_cannot_be_read_back_the_node_says_what_to_do(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("kvgossip.security.pipes.PIPES", "/nowhere")
+    monkeypatch.setattr("kvgossip.security.tls.pipes.PIPES", "/nowhere")
     with pytest.raises(CertificateError, match=r"/dev/fd cannot be read.*No such file.*--peer-tls-cert"):
         make_certificate()

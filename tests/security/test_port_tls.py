@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security import port_tls
-from kvgossip.security.certificate import CertificateFiles
-from kvgossip.security.port_tls import RenewableTls
+from kvgossip.security.tls import contexts as port_tls
+from kvgossip.security.tls.certificate import CertificateFiles
+from kvgossip.security.tls.contexts import RenewableTls
 from tests.runtime.peers import until
 from tests.security.certificates import write_certificate, write_pair
 

@@ -1,6 +1,6 @@
 import pytest
 
-from kvgossip.security.proof import (
+from kvgossip.security.auth.password_hash import (
     PasswordHash,
     ProofError,
     check_password,

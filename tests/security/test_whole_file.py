@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.security.whole_file import write_whole
+from kvgossip.security.files import write_whole
 from tests.faults.conftest import need
 from tests.suites import long
 

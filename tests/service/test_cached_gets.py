@@ -9,14 +9,14 @@ import pytest
 
 from kvgossip.api.connections import Connections
 from kvgossip.config import Tuning
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.frontier import FIRST
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.rights import Act, Right
-from kvgossip.model.tokens.session import Session, encode_session
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.writing.changes import Add, Touch, Write
+from kvgossip.model.permissions import Act, Right
+from kvgossip.model.tokens.session_token import Session, encode_session
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.write_path.operations import Add, Touch, Write
 from tests.api.served import TIMEOUT_S, memory_node, serving
 from tests.api.trusting_guard import TrustingGuard
 from tests.api.two_paths import DATE, Wire

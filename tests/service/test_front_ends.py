@@ -10,15 +10,15 @@ import pytest
 
 from kvgossip import AsyncClient, Node, Refused
 from kvgossip.api.http.problem import Problem
-from kvgossip.cli.demo.local_cluster import free_addresses
-from kvgossip.client.asking.operation import Operation
-from kvgossip.client.asking.request import Call, Request
+from kvgossip.cli.local_cluster import free_addresses
+from kvgossip.client.http.operation import Operation
+from kvgossip.client.http.request import Call, Request
 from kvgossip.embedded.results import STATUS
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.frontier import FIRST
-from kvgossip.model.tokens.session import Session, decode_session, encode_session
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.contract.results import Refusal
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.gc.horizon import FIRST
+from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import Refusal
 from kvgossip.service.errors import Reason
 
 TEXT, JSON, BYTES = "text/plain", "application/json", "application/octet-stream"

@@ -12,11 +12,11 @@ import pytest
 
 from kvgossip import Client, Node, Unavailable
 from kvgossip.cli.client.client import Client as CommandClient
-from kvgossip.cli.keys.following import follow
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.client.retrying import remove
-from kvgossip.node.members import catching_up
+from kvgossip.cli.watch.event_stream import follow
+from kvgossip.client.retry import remove
+from kvgossip.node.lifecycle import bootstrap as catching_up
 from kvgossip.node.replica import Replica
 from tests.api.served import TIMEOUT_S
 from tests.faults.calls import until

@@ -2,22 +2,22 @@
 
 from collections.abc import Iterable
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock, encode_entry
-from kvgossip.model.entry import Entry
+from kvgossip.model.encoding.entries import encode_clock, encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused, Written
+from kvgossip.node.interface.results import Refusal, Refused, Written
 from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.disk_oracle import CLOCK_RECORD, Ledger
 from kvgossip.sim.world.history import History, Operation
-from kvgossip.sim.world.ledger import CLOCK_RECORD, Ledger
-from kvgossip.store.base import Batch, RowChange
+from kvgossip.store.interface import Batch, RowChange
 
 KV = make_key(Kind.KV, b"k")
 MV = make_key(Kind.MV, b"m")

@@ -5,44 +5,44 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock
-from kvgossip.model.entry import Entry
-from kvgossip.model.frontier import Frontier
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_clock
+from kvgossip.model.gc.horizon import Frontier
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Event
-from kvgossip.node.contract.results import Refusal
-from kvgossip.node.contract.status import Copies
-from kvgossip.node.watches.watch import Target
-from kvgossip.node.writing.changes import Condition
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.results import Refusal
+from kvgossip.node.interface.status import Copies
+from kvgossip.node.watches.cursor import Target
+from kvgossip.node.write_path.operations import Condition
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
-from kvgossip.sim.checkers.available_alone import AvailableAlone
+from kvgossip.sim.checkers.availability import AvailableAlone
+from kvgossip.sim.checkers.bootstrap import WholeBeforeServing
 from kvgossip.sim.checkers.convergence import Convergence
-from kvgossip.sim.checkers.copies_are_real import CopiesAreReal
 from kvgossip.sim.checkers.durable_before_seen import DurableBeforeSeen
-from kvgossip.sim.checkers.leaving_hands_over import LeavingHandsOver
+from kvgossip.sim.checkers.handoff import LeavingHandsOver
 from kvgossip.sim.checkers.monotonic_reads import MonotonicReads
+from kvgossip.sim.checkers.no_lost_update import NoUnseenLoss
 from kvgossip.sim.checkers.no_resurrection import NoResurrection
-from kvgossip.sim.checkers.no_unseen_loss import NoUnseenLoss
-from kvgossip.sim.checkers.node_clock_is_honest import NodeClockIsHonest
-from kvgossip.sim.checkers.one_identity_each import OneIdentityEach
+from kvgossip.sim.checkers.node_clock import NodeClockIsHonest
 from kvgossip.sim.checkers.preconditions_hold import PreconditionsHold
 from kvgossip.sim.checkers.read_your_writes import ReadYourWrites
+from kvgossip.sim.checkers.unique_identity import OneIdentityEach
 from kvgossip.sim.checkers.watchers_see_all import WatchersSeeAll
-from kvgossip.sim.checkers.whole_before_serving import WholeBeforeServing
+from kvgossip.sim.checkers.write_acks import CopiesAreReal
 from kvgossip.sim.checkers.writes_supersede import WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
 from kvgossip.sim.world.checker import Held, NodeLook, NodeState, Violation, Visit
+from kvgossip.sim.world.disk_oracle import CLOCK_RECORD, HINT_RECORD
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.ledger import CLOCK_RECORD, HINT_RECORD
 from kvgossip.sim.world.scheduler import SECOND
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from tests.sim.story import KV, MV, Story, clock, dot, kv, mv, seen
 
 A1, A2, A3, B1, B2 = dot(1, 1), dot(1, 2), dot(1, 3), dot(2, 1), dot(2, 2)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.runtime.measuring.log import Level, level_of
+from kvgossip.runtime.telemetry.log import Level, level_of
 from kvgossip.sim.churn import KEPT_KEYS, NODE_COUNT, Churn, key_of
 
 

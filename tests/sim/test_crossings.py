@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.model.value import Value
+from kvgossip.model.crdt.value import Value
 from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
-from kvgossip.sim.experiments import crossings, report
+from kvgossip.sim.experiments import cross_zone as crossings
+from kvgossip.sim.experiments import report
 from kvgossip.sim.experiments.markdown import with_band
 from kvgossip.sim.experiments.result import summarize
 from kvgossip.sim.run import Case, run_case

@@ -8,7 +8,7 @@ from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError,
 from kvgossip.sim.world.disk import SimDisk
 from kvgossip.sim.world.fault import Fault, Injected
 from kvgossip.sim.world.scheduler import SECOND, Scheduler
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
 

@@ -18,7 +18,9 @@ from kvgossip.cli.main import main
 from kvgossip.config import RumorDirection, Tuning
 from kvgossip.model.ids import Address
 from kvgossip.sim.epidemic import PAPER, Epidemic, News, Others, in_cycles
-from kvgossip.sim.experiments import demers, detect, loss, partition, spread, whole
+from kvgossip.sim.experiments import demers, loss, partition, spread
+from kvgossip.sim.experiments import failure_detection as detect
+from kvgossip.sim.experiments import full_replicas as whole
 from kvgossip.sim.experiments.markdown import result_table
 from kvgossip.sim.experiments.result import Row, Sample, from_json, summarize
 from kvgossip.sim.experiments.sweep import Outcome, Run, Task, make_row, sweep

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.cli.main import main
-from kvgossip.sim.members.hunting import EXPERIMENTS, run
+from kvgossip.sim.swim.runner import EXPERIMENTS, run
 
 pytestmark = pytest.mark.long
 

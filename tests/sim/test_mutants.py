@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
+from kvgossip.sim.mutant_runner import Caught, mutants_of, table, try_mutant
 from kvgossip.sim.mutants import MUTANTS, find_mutant
-from kvgossip.sim.mutation import Caught, mutants_of, table, try_mutant
 from kvgossip.sim.run import CHECKERS
 from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
 
@@ -34,7 +34,11 @@ def test_a_mutant_is_caught_by_the_checker_of_its_promise() -> None:
 @pytest.mark.long
 def test_a_mutant_that_survives_is_named_as_such() -> None:
     harmless = Mutant(
-        "harmless", "model/kv.py", '"""One write of a key', '"""A write of a key', "Convergence"
+        "harmless",
+        "model/crdt/lww_register.py",
+        '"""One write of a key',
+        '"""A write of a key',
+        "Convergence",
     )
     caught = try_mutant(harmless, seeds=1)
     assert caught.promise is None
@@ -43,7 +47,7 @@ def test_a_mutant_that_survives_is_named_as_such() -> None:
 
 def test_a_mutant_whose_text_is_gone_is_refused() -> None:
     with pytest.raises(MutantError, match="0 times"):
-        Mutant("gone", "model/kv.py", "no such text", "x", "Convergence").source()
+        Mutant("gone", "model/crdt/lww_register.py", "no such text", "x", "Convergence").source()
     with pytest.raises(MutantError, match="choose from"):
         find_mutant("no-such-mutant")
 
@@ -64,7 +68,7 @@ def test_the_table_is_rewritten_only_by_a_run_of_all_mutants(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("kvgossip.sim.mutation.try_mutant", lambda one: Caught(one, one.promise, 0, 0.0))
+    monkeypatch.setattr("kvgossip.sim.mutant_runner.try_mutant", lambda one: Caught(one, one.promise, 0, 0.0))
     count = len(mutants_of(["node/replica.py"]))
     assert main(["sim", "mutants", "node/replica.py"]) == 0
     assert capsys.readouterr().out.endswith(f"{count} of {count} mutants were caught\n")
@@ -131,7 +135,7 @@ def test_a_replay_requires_the_recorded_checker_on_the_recorded_seed(
     page, recorded = tmp_path / "mutants.md", table([Caught(one, "Recorded", 77, 1.0) for one in MUTANTS])
     page.write_text(recorded)
     monkeypatch.setattr("kvgossip.cli.simulator.sim.OUT", str(page))
-    monkeypatch.setattr("kvgossip.sim.mutation.try_mutant", fake_run)
+    monkeypatch.setattr("kvgossip.sim.mutant_runner.try_mutant", fake_run)
     assert main(["sim", "mutants", "--replay"]) == (1 if message else 0)
     assert message in capsys.readouterr().err
     assert tried == [(77, 1)] * len(MUTANTS)

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from kvgossip.model.ids import Key
-from kvgossip.node.recount import Recount
-from kvgossip.node.writing.staging import Staging
+from kvgossip.node.scrubber import Recount
+from kvgossip.node.write_path.group_commit import Staging
 from kvgossip.sim.run import run_seed
 from kvgossip.sim.world.cluster import Cluster
 

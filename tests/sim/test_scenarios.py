@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 import pytest
 
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Written
+from kvgossip.node.interface.results import Written
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import TEN_YEARS_MS
 from kvgossip.sim.run import Case, Simulation

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.sim.faults.siege import Siege
+from kvgossip.sim.faults.partial_heal import Siege
 from kvgossip.sim.run import SEEDS, Case, Simulation
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.node import SimNode

@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.sim.run import Case, run_case
-from kvgossip.sim.totals import Totals, page
+from kvgossip.sim.sweep_totals import Totals, page
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.fault import Fault
 

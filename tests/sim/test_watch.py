@@ -8,8 +8,8 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.sim.recording import FROZEN, STRANGE, Recording, record
+from kvgossip.sim.replay import TEMPLATE, page
 from kvgossip.sim.run import run_seed
-from kvgossip.sim.watch import TEMPLATE, page
 
 pytestmark = pytest.mark.long
 

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.sim.experiments.lab import Lab
+from kvgossip.sim.experiments.harness import Lab
 from kvgossip.sim.run import Case, Simulation
-from kvgossip.sim.world.reads import do_reads_agree
+from kvgossip.sim.world.read_agreement import do_reads_agree
 from kvgossip.sim.world.zones import draw_layout
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.store.base import Batch, Store
+from kvgossip.store.interface import Batch, Store
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image

@@ -2,14 +2,14 @@
 
 from random import Random
 
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK, entry_digest, key_hash
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
+from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.store.base import HASH_MAX, Batch, HashRow, RowChange, Store
+from kvgossip.store.interface import HASH_MAX, Batch, HashRow, RowChange, Store
 
 SEED = 7
 

@@ -11,19 +11,19 @@ from random import Random
 import pytest
 
 from kvgossip.errors import BackupError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_clock, encode_clock, encode_entry
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_clock, encode_clock, encode_entry
+from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ids import Address, Generation, Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
 from kvgossip.model.member import Member, MemberRow, Standing
-from kvgossip.model.member_encoding import decode_member, encode_member
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.store.backup_file import SIGNATURE, About, BackupReader, BackupWriter, SavedRow
+from kvgossip.store.backup_format import SIGNATURE, About, BackupReader, BackupWriter, SavedRow
 
 GOLDEN = Path(__file__).parent / "golden.kvgossip"
 

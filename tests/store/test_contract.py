@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry, peek_stamp
+from kvgossip.model.encoding.entries import encode_entry, peek_stamp
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import STAMP_ZERO, Stamp
-from kvgossip.store.base import HASH_MAX, Batch, HashRow, Mark, RowChange, Store
+from kvgossip.store.interface import HASH_MAX, Batch, HashRow, Mark, RowChange, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
 

@@ -4,15 +4,15 @@ from random import Random
 
 import pytest
 
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.dot import Dot
-from kvgossip.model.due import NEVER, TOMBSTONE, due_of
-from kvgossip.model.encoding import encode_entry
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, due_of
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import stamp_at
-from kvgossip.model.value import Value
-from kvgossip.store.base import Batch, RowChange, Store
+from kvgossip.store.interface import Batch, RowChange, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, commit, key, put, removal
 

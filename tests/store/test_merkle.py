@@ -4,10 +4,11 @@ from random import Random
 
 import pytest
 
-from kvgossip.store import leaves, merkle
-from kvgossip.store.base import Batch, RowChange, Store
+from kvgossip.store import merkle_leaves as leaves
+from kvgossip.store import merkle_tree as merkle
+from kvgossip.store.interface import Batch, RowChange, Store
 from kvgossip.store.memory import MemoryStore
-from kvgossip.store.merkle import MerkleTree
+from kvgossip.store.merkle_tree import MerkleTree
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, commit, key, naive_fingerprint, random_batch
 

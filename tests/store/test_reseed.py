@@ -1,6 +1,6 @@
 """Another digest seed: all hashes, digests and the tree are made anew, and stay so."""
 
-from kvgossip.store.base import Batch, Store
+from kvgossip.store.interface import Batch, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
 

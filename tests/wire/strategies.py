@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kvgossip.config import KEY_BYTES_MAX, MERGED_ENTRY_BYTES_MAX, STAMP_MS_MAX
 from kvgossip.model.aggregate import METRICS, Mass, mass_of
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Generation, Key, Kind, ReplicaId, StartNumber
 from kvgossip.model.member import (
     INCARNATION_MAX,

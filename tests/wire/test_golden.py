@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.aggregate import Mass
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Generation, Key, ReplicaId, StartNumber
 from kvgossip.model.member import Load, Member, MemberState, Standing
 from kvgossip.wire import codec

@@ -26,12 +26,12 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.keys.items import NAMES
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import ContextError
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Key, Kind, make_key, make_whole
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.tokens.context import decode_context
-from kvgossip.node.writing.changes import Change, Write
-from kvgossip.service import changes
+from kvgossip.model.tokens.causal_context import decode_context
+from kvgossip.node.write_path.operations import Change, Write
+from kvgossip.service import validation as changes
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
 

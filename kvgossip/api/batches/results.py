@@ -5,21 +5,21 @@ from collections.abc import Mapping, Sequence
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
-from kvgossip.api.http.answer import Json
 from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.response import Json
 from kvgossip.api.keys.items import TOO_LARGE
 from kvgossip.api.keys.kv import NOT_FOUND_DETAIL
 from kvgossip.api.keys.siblings import sibling_json
 from kvgossip.config import ENTRY_BYTES_MAX
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.hlc import format_stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import Kind, element_name, is_element, kind_of
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.stamp import format_stamp
-from kvgossip.model.tokens.context import encode_context
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE
-from kvgossip.node.contract.results import Unneeded, Written
-from kvgossip.node.reading.view import View
-from kvgossip.node.writing.changes import Change, Write
+from kvgossip.model.tokens.causal_context import encode_context
+from kvgossip.node.interface.results import Unneeded, Written
+from kvgossip.node.read_path.view import View
+from kvgossip.node.write_path.operations import Change, Write
 
 
 class LineAnswer(Struct, gc=False, kw_only=True):

@@ -3,18 +3,19 @@
 import asyncio
 from collections.abc import Collection
 
-from kvgossip.api.collections.counting import names_more_than
 from kvgossip.api.collections.element import element_key, from_json, read_json
-from kvgossip.api.http.answer import Answer, Json, json_line
+from kvgossip.api.collections.element_limit import names_more_than
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.api.keys import copies
+from kvgossip.api.http.response import Answer, Json, json_line
+from kvgossip.api.keys import write_acks as copies
 from kvgossip.model.ids import Key, element_name
-from kvgossip.node.writing.changes import Write
-from kvgossip.runtime.loop import without_collections
-from kvgossip.service import changes, operations, ranges
+from kvgossip.node.write_path.operations import Write
+from kvgossip.runtime.event_loop import without_collections
+from kvgossip.service import operations, ranges
+from kvgossip.service import validation as changes
 from kvgossip.service.caller import Caller
 
 CHANGES_MAX = 1_000

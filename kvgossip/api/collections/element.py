@@ -9,15 +9,15 @@ from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
 from math import isfinite
 
-from kvgossip.api.http.answer import Answer, Json
 from kvgossip.api.http.problem import Problem, ProblemError, encode_problem, problem_answer, problem_document
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json
 from kvgossip.api.keys import counters_and_ttl, kv, writes
 from kvgossip.api.keys.items import NAMES
 from kvgossip.api.keys.precondition import read_condition
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_element
-from kvgossip.model.value import Value
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 

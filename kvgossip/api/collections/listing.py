@@ -3,14 +3,14 @@
 from functools import partial
 
 from kvgossip.api.collections.element import to_json
-from kvgossip.api.http.answer import Json, Response, json_line
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Json, Response, json_line
 from kvgossip.api.keys import json_lines
 from kvgossip.api.keys.items import describe_with_values
 from kvgossip.api.keys.listing import read_limit
 from kvgossip.model.ids import Key, Kind, element_name, kind_of, name_of, whole_of
-from kvgossip.node.reading.view import View
+from kvgossip.node.read_path.view import View
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller
 

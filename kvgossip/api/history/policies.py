@@ -1,14 +1,14 @@
 """``GET /v1/history`` lists the policies, ``PUT /v1/history/KIND`` sets one, and ``DELETE`` purges a key."""
 
 from kvgossip.api.access import note_details
-from kvgossip.api.http.answer import Answer, Json, json_line
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json, json_line
+from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
-from kvgossip.model.rights import Act
-from kvgossip.model.stamp import stamp_ms
+from kvgossip.model.permissions import Act
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import policies
 

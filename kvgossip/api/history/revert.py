@@ -1,14 +1,14 @@
 """``POST /v1/revert/KIND/KEY`` and ``/v1/revert/KIND?prefix=``: bring back a version, or a point in time."""
 
-from kvgossip.api.http.answer import Answer, Json, json_line
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json, json_line
 from kvgossip.model.ids import Key, kind_of, name_of
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import revert
+from kvgossip.service.history.parsing import format_time
 from kvgossip.service.history.revert_plan import Step
-from kvgossip.service.history.times import format_time
 
 OF_KEY = ("to", "ttl", "dry-run")
 OF_PREFIX = ("prefix", "to", "dry-run", "cursor")

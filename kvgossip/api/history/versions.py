@@ -5,22 +5,22 @@ import json
 from collections.abc import Sequence
 
 from kvgossip.api.history.policies import policy_json
-from kvgossip.api.http.answer import Answer, Json
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json
 from kvgossip.api.keys.items import content_of
 from kvgossip.api.keys.listing import read_limit
 from kvgossip.api.keys.writes import version_lines
+from kvgossip.model.causality.hlc import format_stamp, stamp_ms
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Key, Kind, kind_of, name_of
-from kvgossip.model.stamp import format_stamp, stamp_ms
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE
-from kvgossip.node.history.reading import INLINE_BYTES_MAX, Version
-from kvgossip.node.reading.content_type import shown_type
+from kvgossip.node.history.reader import INLINE_BYTES_MAX, Version
+from kvgossip.node.read_path.content_type import shown_type
 from kvgossip.service.caller import Caller
 from kvgossip.service.history import policies, versions
-from kvgossip.service.history.times import format_time
+from kvgossip.service.history.parsing import format_time
 from kvgossip.service.ranges import PAGE_VALUES_BYTES_MAX
 
 OF_KEY = ("since", "conflicts", "version")

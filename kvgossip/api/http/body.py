@@ -8,7 +8,7 @@ have come. So a slow link is served, and one that trickles is not.
 import asyncio
 from functools import partial
 
-from kvgossip.api.http.content import BodyError, CutOffError
+from kvgossip.api.http.body_stream import BodyError, CutOffError
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
 from kvgossip.config import VALUE_BYTES_MAX

@@ -1,7 +1,7 @@
 """A hint for whoever uploads a file with ``curl -F``: the whole form is stored, boundaries included."""
 
-from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
 
 _HINT = "the whole multipart form was stored; to store only the file, use curl -T FILE instead of -F"
 

@@ -1,10 +1,10 @@
-"""What the headers of a request say. ``api/port/heads.py`` has the rules that they keep."""
+"""What the headers of a request say. ``api/http_server/header_validation.py`` has the rules that they keep."""
 
 from typing import NamedTuple
 
 from multidict import CIMultiDictProxy
 
-from kvgossip.node.writing.changes import NO_CONDITION, Condition
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 
 
 class Version(NamedTuple):

@@ -1,11 +1,11 @@
 """``/livez``: the process works. ``/readyz``: it may serve, whether or not it reaches a peer.
 
-Only a node that may lack what another one holds has to copy that first (``node/members/catching_up.py``).
+Only a node that may lack what another one holds has to copy that first (``node/lifecycle/bootstrap.py``).
 """
 
-from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
 from kvgossip.errors import MAY_LACK_DATA, REFUSES_WRITES
 from kvgossip.runtime.node import Node
 from kvgossip.service.caller import check_ready

@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from enum import Enum
 
-from kvgossip.api.http.answer import FOR_BROWSERS, Answer, Json
+from kvgossip.api.http.response import FOR_BROWSERS, Answer, Json
 
 
 class Problem(Enum):

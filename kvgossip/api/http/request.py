@@ -5,7 +5,7 @@ from typing import Any, Generic, Protocol, TypeVar, cast, overload
 
 from multidict import CIMultiDictProxy
 
-from kvgossip.api.http.content import Content, Source
+from kvgossip.api.http.body_stream import Content, Source
 from kvgossip.api.http.head import Head, Version
 from kvgossip.model.ids import Key
 
@@ -14,7 +14,7 @@ D = TypeVar("D")
 
 
 class Carrier(Source, Protocol):
-    """The connection of a request, as far as handlers use it (``api/port/connection.py``)."""
+    """The connection of a request, as far as handlers use it (``api/http_server/connection.py``)."""
 
     client: str
     """The address of the client; empty if it is not known."""

@@ -7,16 +7,17 @@ POST /v1/kv/session/1?ttl=60          the value stays, and expires in a minute; 
 
 import re
 
-from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
 from kvgossip.api.keys.kv import NOT_FOUND_DETAIL
 from kvgossip.api.keys.precondition import read_condition
 from kvgossip.api.keys.writes import answer_write
 from kvgossip.model.ids import Key
-from kvgossip.service import changes, operations
+from kvgossip.service import operations
+from kvgossip.service import validation as changes
 from kvgossip.service.caller import Caller
 
 IDEMPOTENCY_HEADER = "Idempotency-Key"

@@ -2,14 +2,14 @@
 
 from base64 import b64encode
 
-from kvgossip.api.http.answer import Json
 from kvgossip.api.http.problem import Problem, problem_document
+from kvgossip.api.http.response import Json
 from kvgossip.config import ENTRY_BYTES_MAX
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.ids import Key, Kind, element_name, is_element, kind_of, name_of, whole_of
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.tokens.context import encode_context
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE, Value
-from kvgossip.node.reading.view import View
+from kvgossip.model.tokens.causal_context import encode_context
+from kvgossip.node.read_path.view import View
 
 NAMES = {Kind.SET: "member", Kind.MAP: "field"}
 """What an element is called."""

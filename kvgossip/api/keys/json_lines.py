@@ -8,14 +8,14 @@ import asyncio
 import json
 from collections.abc import Callable, Iterator
 
-from kvgossip.api.http.answer import Json, Response
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Json, Response
 from kvgossip.api.session import HELD_BYTES, HELD_S, SESSION
-from kvgossip.api.stream import Stream
+from kvgossip.api.streaming_response import Stream
 from kvgossip.errors import KvGossipError
-from kvgossip.node.reading.scan import Scan
-from kvgossip.node.reading.view import View
+from kvgossip.node.read_path.scan import Scan
+from kvgossip.node.read_path.view import View
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.completeness import check_complete

@@ -1,16 +1,16 @@
 """``/v1/kv/{key}``: last-write-wins registers."""
 
-from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.problem import Problem, ProblemError, encode_problem, problem_document
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
 from kvgossip.api.keys import writes
 from kvgossip.api.keys.precondition import is_known, read_condition
 from kvgossip.api.keys.writes import version_lines
 from kvgossip.model.ids import Key
-from kvgossip.node.reading.content_type import shown_type
-from kvgossip.node.reading.view import View
-from kvgossip.node.writing.changes import NO_CONDITION, Condition
+from kvgossip.node.read_path.content_type import shown_type
+from kvgossip.node.read_path.view import View
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 

@@ -3,13 +3,13 @@
 import json
 from collections.abc import Collection
 
-from kvgossip.api.http.answer import Answer, Json, Response, json_line
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json, Response, json_line
 from kvgossip.api.keys import items, json_lines
 from kvgossip.model.ids import Key, kind_of, name_of
-from kvgossip.node.reading.view import View
+from kvgossip.node.read_path.view import View
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller
 

@@ -1,29 +1,29 @@
 """``/v1/mv/{key}``: causal registers, whose concurrent values are all kept until a client resolves them.
 
 One value is answered as it is, several as a JSON list with status 300, unless the client asks for another
-form (``api/keys/accept.py``). An answer has a ``Kv-Context``: what the client has seen of the key. The client
+form (``api/keys/content_negotiation.py``). An answer has a ``Kv-Context``: what the client has seen of the key. The client
 sends it with its next request for the key, also with a read. An answer that shows nothing (409, 412, 413) has
 the context that the client sent, if any.
 """
 
-from kvgossip.api.http.answer import Answer, Response, lines_of
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Response, lines_of
 from kvgossip.api.keys import writes
-from kvgossip.api.keys.accept import Form, choose_form
-from kvgossip.api.keys.form_tag import demand_of_read, demand_of_write, tag_of
+from kvgossip.api.keys.content_negotiation import Form, choose_form
+from kvgossip.api.keys.etags import demand_of_read, demand_of_write, tag_of
 from kvgossip.api.keys.kv import not_found
 from kvgossip.api.keys.precondition import is_known, read_condition
 from kvgossip.api.keys.siblings import Parts, send_parts, show_siblings
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.hlc import format_stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Key
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.model.stamp import format_stamp
-from kvgossip.model.tokens.context import decode_context, encode_context
-from kvgossip.node.reading.content_type import shown_type
-from kvgossip.node.reading.view import View
-from kvgossip.node.writing.changes import NO_CONDITION, Condition
+from kvgossip.model.tokens.causal_context import decode_context, encode_context
+from kvgossip.node.read_path.content_type import shown_type
+from kvgossip.node.read_path.view import View
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
 

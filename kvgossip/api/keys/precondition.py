@@ -13,8 +13,8 @@ from multidict import MultiMapping
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.node.reading.view import View
-from kvgossip.node.writing.changes import NO_CONDITION, Condition
+from kvgossip.node.read_path.view import View
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service.conditions import parse_condition
 from kvgossip.service.errors import OperationError
 

@@ -1,9 +1,9 @@
-"""``DELETE /v1/kv?prefix=`` and ``/v1/mv?prefix=``. ``node/reading/range_delete.py`` says what is deleted."""
+"""``DELETE /v1/kv?prefix=`` and ``/v1/mv?prefix=``. ``node/read_path/range_delete.py`` says what is deleted."""
 
-from kvgossip.api.http.answer import Answer, json_line
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, json_line
 from kvgossip.model.ids import Key, kind_of, name_of
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller

@@ -7,12 +7,12 @@ log line is authenticated; the prefix and the counts are the client's own statem
 import re
 
 from kvgossip.api.access import permit_of
-from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
 from kvgossip.config import KEY_BYTES_MAX
-from kvgossip.model.rights import Act
+from kvgossip.model.permissions import Act
 from kvgossip.runtime.node import Node
 
 PARAMETERS = ("prefix", "put", "deleted", "incomplete")

@@ -9,13 +9,13 @@ from collections.abc import Iterator, Mapping
 from secrets import token_hex
 from typing import NamedTuple
 
-from kvgossip.api.http.answer import Answer, Json, Response
 from kvgossip.api.http.request import Request
-from kvgossip.api.keys.accept import JSON, MULTIPART, Form
-from kvgossip.api.stream import Stream
-from kvgossip.model.mv import Sibling
-from kvgossip.model.stamp import format_stamp
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE, Value
+from kvgossip.api.http.response import Answer, Json, Response
+from kvgossip.api.keys.content_negotiation import JSON, MULTIPART, Form
+from kvgossip.api.streaming_response import Stream
+from kvgossip.model.causality.hlc import format_stamp
+from kvgossip.model.crdt.mv_register import Sibling
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.runtime.node import Node
 
 WHOLE_BYTES_MAX = 64 << 10

@@ -14,7 +14,7 @@ one JSON document, for clients that cannot read a stream.
 * ``end``: the node stops or has become incomplete, or the account lost the right to read this.
 
 Each event has a token. A client that comes back sends the last one, to any node, as ``token`` or as
-``Last-Event-ID``. It is then shown what it has not seen (``node/watches/watch.py``). What came since the last
+``Last-Event-ID``. It is then shown what it has not seen (``node/watches/cursor.py``). What came since the last
 mark may be shown again.
 
 A large value is encoded once, and all its watchers send the same buffer. Their steps share one time slice and
@@ -29,25 +29,25 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import NamedTuple
 
-from kvgossip.api.http.answer import Answer, Json, Response
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, read_flag
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json, Response
 from kvgossip.api.http.seconds import read_seconds
 from kvgossip.api.keys.items import NAMES, describe_with_values, names_of
 from kvgossip.api.keys.json_lines import LINES_MEDIA
-from kvgossip.api.stream import EVENTS_MEDIA, RETRY, Stream, coming_back, wants_events
+from kvgossip.api.streaming_response import EVENTS_MEDIA, RETRY, Stream, coming_back, wants_events
 from kvgossip.errors import StoreError, TokenError
+from kvgossip.model.causality.hlc import format_stamp
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_element, name_of
-from kvgossip.model.stamp import format_stamp
-from kvgossip.node.watches.watch import Target
+from kvgossip.node.watches.cursor import Target
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.runtime.node import Node
-from kvgossip.service import watching
+from kvgossip.service import watch as watching
 from kvgossip.service.caller import Caller
 from kvgossip.service.errors import OperationError
-from kvgossip.service.watching import Event, Watcher
+from kvgossip.service.watch import Event, Watcher
 
 PARAMETERS = ("watch", "wait", "token", "only-new", "keys")
 """Those that a single key takes. Many keys take a prefix, too."""

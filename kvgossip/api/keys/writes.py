@@ -4,20 +4,21 @@
 the write that is acknowledged or returned.
 """
 
-from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.form_hint import add_form_hint
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.api.http.response import Answer
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp, format_stamp
+from kvgossip.model.causality.version_vector import Cover
 from kvgossip.model.ids import Key
-from kvgossip.model.stamp import Stamp, format_stamp
-from kvgossip.model.tokens.context import encode_context
-from kvgossip.node.contract.results import Written
-from kvgossip.node.writing.changes import Condition, Write
-from kvgossip.service import changes, operations
+from kvgossip.model.tokens.causal_context import encode_context
+from kvgossip.node.interface.results import Written
+from kvgossip.node.write_path.operations import Condition, Write
+from kvgossip.service import operations
+from kvgossip.service import validation as changes
 from kvgossip.service.caller import Caller
 
 

@@ -6,19 +6,20 @@ from enum import Enum, auto
 from functools import partial
 
 from kvgossip.api.access import permit_of
-from kvgossip.api.habits import HARMLESS, advise_on_parameter, advise_without_key
 from kvgossip.api.http import max_wait
-from kvgossip.api.http.answer import Answer, Response
+from kvgossip.api.http.cors import READING
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query, parse_query
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Response
 from kvgossip.api.http.seconds import read_seconds
 from kvgossip.api.http.target import decode_name, decode_percent
-from kvgossip.api.http.web_pages import READING
-from kvgossip.api.keys import copies, watch
+from kvgossip.api.keys import watch
+from kvgossip.api.keys import write_acks as copies
 from kvgossip.api.keys.items import NAMES
 from kvgossip.api.keys.precondition import explain_failure
+from kvgossip.api.migration_hints import HARMLESS, advise_on_parameter, advise_without_key
 from kvgossip.api.routes.route import Route
 from kvgossip.api.session import HEADER, SESSION, SessionReply, find_session
 from kvgossip.model.ids import Key, Kind, make_key, make_whole, name_of

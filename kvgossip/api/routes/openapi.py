@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterable, Mapping
 
 import kvgossip
-from kvgossip.api.http.answer import Json
+from kvgossip.api.http.cors import READING
 from kvgossip.api.http.problem import Problem
-from kvgossip.api.http.web_pages import READING
-from kvgossip.api.routes.openapi_parts import HEADERS, PARAMETERS, SCHEMAS, SECURITY_SCHEMES
+from kvgossip.api.http.response import Json
+from kvgossip.api.routes.openapi_components import HEADERS, PARAMETERS, SCHEMAS, SECURITY_SCHEMES
 from kvgossip.api.routes.route import Route
 from kvgossip.api.session import HEADER
 

@@ -6,10 +6,10 @@ The router, ``/openapi.json`` and the tables of paths in docs/ read these rows. 
 from dataclasses import dataclass
 from typing import Protocol
 
-from kvgossip.api.http.answer import Response
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.request import Request
-from kvgossip.model.rights import Act
+from kvgossip.api.http.response import Response
+from kvgossip.model.permissions import Act
 from kvgossip.service.service import Service
 
 READ, WRITE, OBSERVE, OPERATE = (Act.READ,), (Act.WRITE,), (Act.OBSERVE,), (Act.OPERATE,)
@@ -44,7 +44,7 @@ class Good:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Route:
-    """One method of one path. ``api/routes/openapi_parts.py`` has the headers, parameters and schemas."""
+    """One method of one path. ``api/routes/openapi_components.py`` has the headers, parameters and schemas."""
 
     method: str
     path: str

@@ -8,16 +8,16 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache
 
-from kvgossip.api.http.answer import Answer
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
 from kvgossip.api.routes import openapi
 from kvgossip.api.routes.adapters import plain
-from kvgossip.api.routes.of_collections import OF_COLLECTIONS
-from kvgossip.api.routes.of_history import OF_HISTORY
-from kvgossip.api.routes.of_keys import OF_KEYS
-from kvgossip.api.routes.of_operators import OF_OPERATORS
-from kvgossip.api.routes.of_pages import OF_PAGES
+from kvgossip.api.routes.admin import OF_OPERATORS
+from kvgossip.api.routes.collections import OF_COLLECTIONS
+from kvgossip.api.routes.history import OF_HISTORY
+from kvgossip.api.routes.keys import OF_KEYS
 from kvgossip.api.routes.route import ANY_ACCOUNT, Good, Route, reading
+from kvgossip.api.routes.ui import OF_PAGES
 from kvgossip.runtime.node import Node
 
 

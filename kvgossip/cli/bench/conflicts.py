@@ -9,7 +9,7 @@ from kvgossip.cli.bench.node_client import BATCH_LINES, NodeClient
 from kvgossip.cli.bench.tasks import gather_all
 from kvgossip.cli.bench.verification import EXAMPLES_MAX
 from kvgossip.cli.bench.workload import Loss, Name, Workload, digests_of
-from kvgossip.client.asking.targets import FLAG, query_of, target_of
+from kvgossip.client.http.urls import FLAG, query_of, target_of
 from kvgossip.model.ids import Kind
 
 SHOWN_MAX = 3

@@ -11,7 +11,7 @@ from typing import Any
 from kvgossip.cli.bench.node_client import NodeClient
 from kvgossip.cli.bench.tasks import gather_all
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.client.asking.targets import query_of
+from kvgossip.client.http.urls import query_of
 
 VERSIONS_MIN = 3
 """The loaded value of a key, and one write on each side."""

@@ -11,8 +11,8 @@ from kvgossip.cli.bench.history_policy import HistoryPolicy
 from kvgossip.cli.bench.link import SOURCE_HOSTS, EmulatedLink, LinkShape
 from kvgossip.cli.bench.node_client import clients_of, close_all
 from kvgossip.cli.bench.progress import Progress
-from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.terminal.exit_code import CommandError
 
 PREFIX = "bench/"

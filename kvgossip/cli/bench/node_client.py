@@ -7,18 +7,18 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvgossip.cli.bench.workload import Digests, Name, Operation, digests_of
-from kvgossip.cli.client.operations import encode, refusal_in
+from kvgossip.cli.client.batches import encode, refusal_in
 from kvgossip.cli.client.single_node import SingleNodeClient
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.asking.request import Request
-from kvgossip.client.asking.targets import FLAG, prefix_target, target_of
-from kvgossip.client.nodes.access import Access
+from kvgossip.client.http.request import Request
+from kvgossip.client.http.urls import FLAG, prefix_target, target_of
+from kvgossip.client.nodes.credentials import Access
 from kvgossip.client.nodes.node_url import NodeUrl
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot, parse_dot
+from kvgossip.model.causality.dot import Dot, parse_dot
+from kvgossip.model.causality.hlc import LOGIC_BITS, Stamp
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.stamp import LOGIC_BITS, Stamp
 
 BATCH_LINES = 500
 DELETE_TIMEOUT_S = 3_600.0

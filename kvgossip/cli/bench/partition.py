@@ -6,15 +6,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
+from kvgossip.cli.bench.existing_cluster import check_whole_cluster, choose_side, running_nodes
 from kvgossip.cli.bench.experiment import Cluster, Outcome, Plan, run_experiment
-from kvgossip.cli.bench.figures import Result, figures_of
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.local_nodes import local_nodes
 from kvgossip.cli.bench.node_client import NodeClient, clients_of, close_all
 from kvgossip.cli.bench.plot import check_can_plot, save_plot
 from kvgossip.cli.bench.progress import Progress, shown_progress
 from kvgossip.cli.bench.report import report_lines, saturation_warning
-from kvgossip.cli.bench.running_nodes import check_whole_cluster, choose_side, running_nodes
+from kvgossip.cli.bench.result import Result, figures_of
 from kvgossip.cli.bench.tasks import run_interruptibly
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode

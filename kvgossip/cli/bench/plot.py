@@ -5,8 +5,8 @@ from os import W_OK, access
 from pathlib import Path
 from textwrap import fill
 
-from kvgossip.cli.bench.figures import Result
 from kvgossip.cli.bench.report import describe_setup, saturation_warning
+from kvgossip.cli.bench.result import Result
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.extras import install_advice
 

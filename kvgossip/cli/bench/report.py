@@ -7,8 +7,8 @@ from textwrap import wrap
 
 from kvgossip.cli.bench.chart import chart_lines
 from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS, Conflicts, Version
-from kvgossip.cli.bench.figures import Result
 from kvgossip.cli.bench.link import LinkShape
+from kvgossip.cli.bench.result import Result
 from kvgossip.cli.terminal.output import escape, table_lines
 from kvgossip.cli.terminal.plural import counted
 

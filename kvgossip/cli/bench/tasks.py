@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Coroutine, Iterable
 from typing import TypeVar
 
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 
 T = TypeVar("T")
 DUPLICATE_SIGNAL_S = 0.5

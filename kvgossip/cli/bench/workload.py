@@ -17,15 +17,15 @@ from uuid import UUID
 
 from xxhash import xxh3_64_intdigest
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
-from kvgossip.model.entry import Entry, live_values, merge_entries
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.entry import Entry, live_values, merge_entries
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
 
 SHARES = (("put", 0.6), ("delete", 0.1), ("put put", 0.1), ("put delete", 0.1), ("mv mv", 0.1))
 """What happens to which share of the differing keys. Two words stand for one write on each side."""

@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 
 from kvgossip.cli.client.reply import Reply, command_error, exit_code_of
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.client.asking.asker import Asker
-from kvgossip.client.asking.connection import Stream
-from kvgossip.client.asking.request import Call, Request
-from kvgossip.client.asking.targets import RawText, target_of
 from kvgossip.client.errors import NotReached, RequestError
+from kvgossip.client.http.connection import Stream
+from kvgossip.client.http.pool import Asker
+from kvgossip.client.http.request import Call, Request
+from kvgossip.client.http.urls import RawText, target_of
 
 __all__ = ["Client", "Reply", "exit_code_of", "key_target", "raw"]
 

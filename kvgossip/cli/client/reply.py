@@ -1,8 +1,8 @@
 """What a command makes of an answer: an error that ends it, with the exit code that belongs to it."""
 
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.client.asking import request
 from kvgossip.client.errors import NoNode, NotReached, Refused, RequestError, SettingError
+from kvgossip.client.http import request
 
 _EXIT_CODES = {
     300: ExitCode.CONFLICT,

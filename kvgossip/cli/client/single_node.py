@@ -5,11 +5,11 @@ from typing import Any
 
 from kvgossip.cli.client.reply import Reply, command_error
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.asking.async_asker import AsyncAsker
-from kvgossip.client.asking.request import Request
-from kvgossip.client.asking.turn import Turn
 from kvgossip.client.errors import RequestError
-from kvgossip.client.nodes.access import Access
+from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.request import Request
+from kvgossip.client.nodes.credentials import Access
 from kvgossip.client.nodes.node_url import NodeUrl
 
 

@@ -2,7 +2,7 @@
 
 import argparse
 
-from kvgossip.cli.cluster import member_cells as cells
+from kvgossip.cli.cluster import member_format as cells
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
@@ -24,7 +24,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     from json import loads
 
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.terminal.reader import end_with_reader
+    from kvgossip.cli.terminal.broken_pipe import end_with_reader
 
     client = Client(arguments.url)
     end_with_reader()

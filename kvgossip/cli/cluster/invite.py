@@ -1,6 +1,6 @@
 """``kvgossip invite``: let one more machine join the cluster of the node on this machine.
 
-An invitation is a file in the data directory of the node (``runtime/invitations/invitation_folder.py``). This
+An invitation is a file in the data directory of the node (``runtime/invitations/store.py``). This
 command writes it, and asks the node whether it knows it before anybody else is told: so a line that is
 printed works.
 """
@@ -17,7 +17,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.plural import counted
 
 if TYPE_CHECKING:
-    from kvgossip.runtime.invitations.invitation_folder import InvitationFolder
+    from kvgossip.runtime.invitations.store import InvitationFolder
     from kvgossip.security.invitation import Issued
 
 LASTS_MS = 3_600_000
@@ -73,7 +73,7 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.errors import LocalError
-    from kvgossip.runtime.invitations.invitation_folder import InvitationFolder
+    from kvgossip.runtime.invitations.store import InvitationFolder
 
     if not 0 < arguments.lasts_ms <= LASTS_MS_MAX:
         raise CommandError("--for must be greater than 0 and at most 7d", ExitCode.USAGE)
@@ -99,7 +99,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 
 
 def _invite(arguments: argparse.Namespace) -> None:
-    from kvgossip.runtime.invitations.invitation_folder import InvitationFolder
+    from kvgossip.runtime.invitations.store import InvitationFolder
     from kvgossip.security.invitation import Invitation
 
     inviter = ask_inviter(arguments)
@@ -125,9 +125,9 @@ def _data_dir_of(arguments: argparse.Namespace) -> Path:
 def _check_known(inviter: Inviter, issued: "Issued") -> None:
     """Raise ``CommandError`` if the node does not find the invitation: then it would work for nobody."""
     from kvgossip.runtime.addresses.endpoint import Endpoint
-    from kvgossip.runtime.invitations.invited import reach
-    from kvgossip.security.certificate import new_client_context
+    from kvgossip.runtime.invitations.client import reach
     from kvgossip.security.invitation import Invitation, InvitationError
+    from kvgossip.security.tls.certificate import new_client_context
 
     if "tls-ca" in inviter.protected_by:
         return  # it would want a certificate of this command
@@ -169,7 +169,7 @@ def _ways_out() -> set[str]:
     """
     from contextlib import suppress
 
-    from kvgossip.runtime.addresses.whereabouts import address_towards
+    from kvgossip.runtime.addresses.address_discovery import address_towards
 
     found = set()
     for elsewhere in ("192.0.2.1", "2001:db8::1"):  # reserved for documentation, RFC 5737 and 3849

@@ -55,7 +55,7 @@ def give_first_secret(arguments: argparse.Namespace, inviter: Inviter) -> Invite
     """Put a new secret into the data directory, and wait until the node has restarted with it."""
     from base64 import b64encode
 
-    from kvgossip.security.whole_file import locked, write_whole
+    from kvgossip.security.files import locked, write_whole
     from kvgossip.store.rocks.files import SECRET
 
     others = _others_of(arguments)

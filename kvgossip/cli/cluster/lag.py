@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from kvgossip.cli.terminal.duration import duration
+from kvgossip.cli.terminal.humanize import duration
 from kvgossip.cli.terminal.plural import counted
 
 _REASONS = {"bootstrap": "bootstrapping", "restore": "syncing after a restore"}

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from typing import Any, TypeAlias
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
-from kvgossip.cli.terminal.duration import duration
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.humanize import duration
 from kvgossip.cli.terminal.plural import counted
 
 Retirement: TypeAlias = dict[str, Any]

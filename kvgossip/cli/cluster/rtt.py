@@ -2,7 +2,7 @@
 
 import argparse
 
-from kvgossip.cli.cluster import member_cells as cells
+from kvgossip.cli.cluster import member_format as cells
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
 

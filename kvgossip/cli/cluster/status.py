@@ -40,7 +40,7 @@ def add_command(commands: Commands) -> None:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.cluster.node_words import describe
+    from kvgossip.cli.cluster.status_format import describe
     from kvgossip.cli.terminal.output import note, print_json, print_rows
 
     client = Client(arguments.url)

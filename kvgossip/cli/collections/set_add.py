@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.keys.writing import add_ttl, after_write
+from kvgossip.cli.keys.write_options import add_ttl, after_write
 from kvgossip.cli.terminal.exit_code import ExitCode
 
 

@@ -3,7 +3,7 @@
 import argparse
 
 from kvgossip.cli.flags.arguments import Commands, add_url
-from kvgossip.cli.keys.writing import ttl_text
+from kvgossip.cli.keys.write_options import ttl_text
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 NEVER = "never"

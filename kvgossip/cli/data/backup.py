@@ -5,14 +5,14 @@ import sys
 from collections.abc import Callable
 from typing import IO, TYPE_CHECKING
 
-from kvgossip.cli.files.written_file import written_whole
+from kvgossip.cli.files.atomic_output import written_whole
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.plural import counted
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client
-    from kvgossip.store.backup_file import BackupReader
+    from kvgossip.store.backup_format import BackupReader
 
 
 def add_command(commands: Commands) -> None:
@@ -46,7 +46,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
             "refusing to write a backup to a terminal: name a file, or redirect stdout", ExitCode.USAGE
         )
     from kvgossip.cli.client.client import Client
-    from kvgossip.cli.files.saved import moment, warn_if_partial
+    from kvgossip.cli.files.backup_input import moment, warn_if_partial
 
     client = Client(arguments.url)
     with written_whole(arguments.file) as file:
@@ -73,7 +73,7 @@ def _download(client: "Client", *, allows_partial: bool) -> Callable[[int], byte
 
 
 def _verify(name: str) -> None:
-    from kvgossip.cli.files.saved import moment, opened_backup, verify, warn_if_partial
+    from kvgossip.cli.files.backup_input import moment, opened_backup, verify, warn_if_partial
 
     with opened_backup(name) as file:
         content = verify(file)
@@ -97,7 +97,7 @@ def _verify(name: str) -> None:
 def _save(read: Callable[[int], bytes], file: IO[bytes]) -> "BackupReader":
     """Write all that comes to ``file``, and check that it is a whole backup. Raises ``CommandError``."""
     from kvgossip.errors import BackupError
-    from kvgossip.store.backup_file import BackupReader
+    from kvgossip.store.backup_format import BackupReader
 
     def read_and_keep(count: int) -> bytes:
         taken = read(count)

@@ -11,7 +11,7 @@ from io import FileIO
 
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.client.nodes.text_start import HEAD_BYTES, text_start
+from kvgossip.client.nodes.text_encoding import HEAD_BYTES, text_start
 
 READ_BYTES = 64 << 10
 

@@ -31,7 +31,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.data.comparing import compare
+    from kvgossip.cli.data.diff_engine import compare
     from kvgossip.cli.flags.nodes import Nodes
     from kvgossip.client.nodes.node_url import is_host_and_port
 

@@ -52,9 +52,9 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.client.operations import described, encode, named
-    from kvgossip.cli.client.present import read_range
-    from kvgossip.cli.files.written_file import written_whole
+    from kvgossip.cli.client.batches import described, encode, named
+    from kvgossip.cli.client.current_values import read_range
+    from kvgossip.cli.files.atomic_output import written_whole
     from kvgossip.cli.terminal.output import escape
     from kvgossip.model.ids import OF_CLIENTS
 

@@ -58,8 +58,8 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.data.brought.config_maps import ConflictOptions
-    from kvgossip.cli.data.importing import import_file
+    from kvgossip.cli.data.formats.kubernetes import ConflictOptions
+    from kvgossip.cli.data.import_file import import_file
     from kvgossip.cli.data.redis_import.url import is_redis_url
 
     if arguments.format is not None and not arguments.dry_run:
@@ -95,6 +95,6 @@ def _run_for_redis(arguments: argparse.Namespace, preview: Listing | None) -> Ex
     url = parse_redis_url(arguments.file, os.environ)
     if find_spec("redis") is None:
         raise CommandError(f"importing from Redis requires redis-py; {install_advice('redis')}")
-    from kvgossip.cli.data.redis_import.importing import import_redis
+    from kvgossip.cli.data.redis_import.importer import import_redis
 
     return import_redis(url, arguments.url, prefix=prefix, preview=preview)

@@ -32,7 +32,7 @@ def add_command(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.data.bulk import BulkLoad, find_files, load_all
+    from kvgossip.cli.data.load_files import BulkLoad, find_files, load_all
 
     if not arguments.directory.is_dir():
         raise CommandError(f"{arguments.directory} is not a directory")

@@ -17,20 +17,20 @@ from pathlib import Path
 from random import SystemRandom
 from shlex import quote
 
-from kvgossip.cli.files.saved import checked_rows, moment, opened_backup, warn_if_partial
+from kvgossip.cli.files.backup_input import checked_rows, moment, opened_backup, warn_if_partial
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import confirm
 from kvgossip.cli.terminal.plural import counted
 from kvgossip.errors import BackupError, EncodingError, StoreError
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
+from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.member import MemberRow, MemberState
-from kvgossip.model.member_encoding import decode_member, encode_member
-from kvgossip.node.members.catching_up import META_RESTORED
-from kvgossip.node.members.kinship import META_CLUSTER
-from kvgossip.node.members.peers import META_MEMBERS
-from kvgossip.node.members.search import META_SEARCH, SearchRecord
+from kvgossip.node.lifecycle.bootstrap import META_RESTORED
+from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.membership.peer_registry import META_MEMBERS
+from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
 from kvgossip.runtime.settings import Settings, SettingsError
-from kvgossip.store.backup_file import BackupReader
+from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.rocks.files import JOINED, SECRET
 from kvgossip.store.rocks.restore import restore_directory
 

@@ -20,19 +20,19 @@ from operator import itemgetter
 from typing import IO
 
 from kvgossip.cli.client.client import Client, raw
+from kvgossip.cli.client.current_values import read_present, read_range
 from kvgossip.cli.client.expiry import wall_ms
-from kvgossip.cli.client.present import read_present, read_range
-from kvgossip.cli.data.changes import Counts, KeyChange, Wanted, carry_out, in_parts, replace
+from kvgossip.cli.data.key_writer import Counts, KeyChange, Wanted, carry_out, in_parts, replace
+from kvgossip.cli.files.backup_input import ValuesOf, moment, opened_backup, verify, why_partial
 from kvgossip.cli.files.input_file import seekable
-from kvgossip.cli.files.saved import ValuesOf, moment, opened_backup, verify, why_partial
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.output import Listing, escape
 from kvgossip.cli.terminal.plural import counted
 from kvgossip.client import listings
-from kvgossip.client.asking.targets import query_of
+from kvgossip.client.http.urls import query_of
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_key, name_of
-from kvgossip.store.backup_file import About, BackupReader
+from kvgossip.store.backup_format import About, BackupReader
 
 
 def rewind(

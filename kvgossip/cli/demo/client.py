@@ -7,15 +7,15 @@ from contextlib import suppress
 from subprocess import TimeoutExpired
 
 from kvgossip.cli.client.single_node import SingleNodeClient
-from kvgossip.cli.demo.local_cluster import NodeProcess
 from kvgossip.cli.demo.view import Row
 from kvgossip.cli.files.content_type import type_of_file
 from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client import calls
-from kvgossip.client.asking.request import Reply, Request
 from kvgossip.client.entry import Siblings
 from kvgossip.client.errors import RequestError
+from kvgossip.client.http.request import Reply, Request
 
 REQUESTS_IN_FLIGHT = 32
 """To one node, besides the requests that read its state."""

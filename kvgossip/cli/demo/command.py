@@ -32,6 +32,6 @@ def run(arguments: argparse.Namespace) -> ExitCode:
         from kvgossip.cli.demo.lab import run_lab
 
         return run_lab()
-    from kvgossip.cli.demo.story import run_demo
+    from kvgossip.cli.demo.scenario import run_demo
 
     return run_demo(must_keep=arguments.keep)

@@ -9,7 +9,7 @@ import signal
 import sys
 import webbrowser
 
-from kvgossip.cli.demo.local_cluster import ClusterError, LocalCluster
+from kvgossip.cli.local_cluster import ClusterError, LocalCluster
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 NODE_COUNT = 12

@@ -8,8 +8,8 @@ from typing import IO, NamedTuple, cast
 from zlib import error as ZlibError  # noqa: N812
 
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.nodes.text_start import GZIP
-from kvgossip.store.backup_file import COMPRESSED, SIGNATURE
+from kvgossip.client.nodes.text_encoding import GZIP
+from kvgossip.store.backup_format import COMPRESSED, SIGNATURE
 
 LINE_BYTES_MAX = 8 << 20
 """The longest answer of a batch has siblings of 4 MiB in base64."""

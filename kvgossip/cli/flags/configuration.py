@@ -30,9 +30,9 @@ from typing import NamedTuple
 from kvgossip.cli.flags.arguments import milliseconds, several
 from kvgossip.cli.flags.bandwidth import bytes_per_s_or_off
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.client.nodes.access import TOKEN_VARIABLE
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
 from kvgossip.client.nodes.node_url import without_secrets
-from kvgossip.client.nodes.text_start import text_start
+from kvgossip.client.nodes.text_encoding import text_start
 
 PREFIX = "KVGOSSIP_"
 CONFIG_VARIABLE = "KVGOSSIP_CONFIG"

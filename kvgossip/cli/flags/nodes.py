@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from functools import cached_property
 
-from kvgossip.client.asking.turn import Turn
-from kvgossip.client.nodes.access import TOKEN_VARIABLE, Access, Names
+from kvgossip.client.http.node_order import Turn
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, Access, Names
 from kvgossip.client.nodes.node_url import NodeUrl, parse_urls, without_secrets
 
 TIMEOUT_S = 30.0

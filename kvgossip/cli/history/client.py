@@ -6,8 +6,8 @@ from typing import TypeVar
 from kvgossip.cli.client.client import Client
 from kvgossip.cli.client.reply import exit_code_of
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.client.asking.request import Call, Reply
 from kvgossip.client.errors import Refused
+from kvgossip.client.http.request import Call, Reply
 
 T = TypeVar("T")
 _PARAMETER = re.compile(r"^(?=(keep|versions|since|to|ttl) (must|applies) )")

@@ -2,7 +2,7 @@
 
 import argparse
 
-from kvgossip.cli.flags.prefixed import chosen_key_or_prefix
+from kvgossip.cli.flags.key_selection import chosen_key_or_prefix
 
 
 def selected_keys(arguments: argparse.Namespace) -> tuple[str | None, str | None]:

@@ -4,7 +4,7 @@ import re
 from time import gmtime, strftime
 
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.service.history.times import parse_time_ms
+from kvgossip.service.history.parsing import parse_time_ms
 from kvgossip.service.history.version_names import EXAMPLE, is_version
 
 _SHOWN = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(:\d\d)?(\.\d+)?(?: ?UTC)?", re.ASCII)

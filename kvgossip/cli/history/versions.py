@@ -9,7 +9,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from kvgossip.cli.client.client import Client, raw
-from kvgossip.cli.flags.prefixed import explain_pattern
+from kvgossip.cli.flags.key_selection import explain_pattern
 from kvgossip.cli.history.diffs import Differ
 from kvgossip.cli.history.policies import described_keys, how_to_switch_on, is_recorded, other_kind_hint
 from kvgossip.cli.history.table import ShortIds, heading, print_plain, print_table

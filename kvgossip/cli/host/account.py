@@ -26,8 +26,8 @@ from kvgossip.cli.terminal.output import escape
 from kvgossip.cli.terminal.plural import counted
 
 if TYPE_CHECKING:
-    from kvgossip.model.rights import Right
-    from kvgossip.security.accounts_file import Listed
+    from kvgossip.model.permissions import Right
+    from kvgossip.security.auth.accounts_file import Listed
 
 FILE = "accounts"
 """The file in the current folder that is meant if no setting names another one."""
@@ -149,8 +149,8 @@ def _add_file(parser: argparse.ArgumentParser) -> None:
 
 
 def run_add(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.security.accounts_edit import with_account, with_lines
-    from kvgossip.security.accounts_file import line_of
+    from kvgossip.security.auth.accounts_edit import with_account, with_lines
+    from kvgossip.security.auth.accounts_file import line_of
 
     path, name, rights = arguments.accounts, _name_of(arguments), _rights_of(arguments)
     known = read_accounts_of(path).get(name)
@@ -178,9 +178,9 @@ def run_add(arguments: argparse.Namespace) -> ExitCode:
 
 
 def run_password(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.cli.host.new_password import ask_password
-    from kvgossip.security.accounts_file import PASSWORD, PASSWORDS_MAX
-    from kvgossip.security.proof import PasswordHash
+    from kvgossip.cli.host.password_prompt import ask_password
+    from kvgossip.security.auth.accounts_file import PASSWORD, PASSWORDS_MAX
+    from kvgossip.security.auth.password_hash import PasswordHash
 
     name = _name_of(arguments)
     account = known_account(arguments.accounts, name)
@@ -203,8 +203,8 @@ def run_password(arguments: argparse.Namespace) -> ExitCode:
 
 
 def run_token(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.security.accounts_file import TOKEN, TOKENS_MAX
-    from kvgossip.security.proof import make_token, token_hash
+    from kvgossip.security.auth.accounts_file import TOKEN, TOKENS_MAX
+    from kvgossip.security.auth.password_hash import make_token, token_hash
 
     name = _name_of(arguments)
     account = known_account(arguments.accounts, name)
@@ -222,9 +222,9 @@ def run_token(arguments: argparse.Namespace) -> ExitCode:
 
 
 def run_remove(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.model.rights import Act
-    from kvgossip.security.accounts_edit import with_lines, without_account
-    from kvgossip.security.accounts_file import parse_right
+    from kvgossip.model.permissions import Act
+    from kvgossip.security.auth.accounts_edit import with_lines, without_account
+    from kvgossip.security.auth.accounts_file import parse_right
 
     path, name, rights = arguments.accounts, _name_of(arguments), _rights_of(arguments)
 
@@ -291,7 +291,7 @@ def _drop_old(path: Path, account: "Listed", word: str, proofs: tuple[str, ...])
 
 
 def _name_of(arguments: argparse.Namespace) -> str:
-    from kvgossip.security.accounts_file import AccountsError, check_name
+    from kvgossip.security.auth.accounts_file import AccountsError, check_name
 
     try:
         return check_name(arguments.name)
@@ -300,7 +300,7 @@ def _name_of(arguments: argparse.Namespace) -> str:
 
 
 def _rights_of(arguments: argparse.Namespace) -> "list[Right]":
-    from kvgossip.model.rights import Act, Right
+    from kvgossip.model.permissions import Act, Right
 
     rights = []
     for act, prefixes in ((Act.READ, arguments.read), (Act.WRITE, arguments.write)):
@@ -335,9 +335,9 @@ def _check_adds_rights(arguments: argparse.Namespace, rights: "list[Right]") -> 
 
 def _new_proof(arguments: argparse.Namespace, name: str) -> tuple[str | None, str]:
     """A new token, if one is wanted, and the line of the token or the password."""
-    from kvgossip.cli.host.new_password import ask_password
-    from kvgossip.security.accounts_file import PASSWORD, TOKEN
-    from kvgossip.security.proof import PasswordHash, make_token, token_hash
+    from kvgossip.cli.host.password_prompt import ask_password
+    from kvgossip.security.auth.accounts_file import PASSWORD, TOKEN
+    from kvgossip.security.auth.password_hash import PasswordHash, make_token, token_hash
 
     if arguments.make_token:
         if arguments.password_file is not None:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
-    from kvgossip.model.rights import Right
-    from kvgossip.security.accounts_file import Listed
+    from kvgossip.model.permissions import Right
+    from kvgossip.security.auth.accounts_file import Listed
 
 Edit = Callable[[str, "dict[str, Listed]"], str]
 """Makes another text of that of the file, which has these accounts. May raise ``CommandError``."""
@@ -17,7 +17,7 @@ Edit = Callable[[str, "dict[str, Listed]"], str]
 
 def read_accounts_of(path: Path, *, may_be_missing: bool = True) -> "dict[str, Listed]":
     """The accounts by their names. Raises ``CommandError``."""
-    from kvgossip.security.accounts_file import AccountsError, parse_accounts, read_text
+    from kvgossip.security.auth.accounts_file import AccountsError, parse_accounts, read_text
 
     if may_be_missing and not path.exists():
         return {}
@@ -44,9 +44,9 @@ def change_file(path: Path, edit: Edit) -> "dict[str, Listed]":
     """Write the file as ``edit`` wants it. Returns the accounts that it has then. Raises ``CommandError``."""
     from errno import EBUSY, EPERM
 
-    from kvgossip.security.accounts_edit import NEW_FILE
-    from kvgossip.security.accounts_file import AccountsError, parse_accounts, read_text
-    from kvgossip.security.whole_file import locked, write_whole
+    from kvgossip.security.auth.accounts_edit import NEW_FILE
+    from kvgossip.security.auth.accounts_file import AccountsError, parse_accounts, read_text
+    from kvgossip.security.files import locked, write_whole
 
     try:
         with locked(path):
@@ -68,7 +68,7 @@ def change_file(path: Path, edit: Edit) -> "dict[str, Listed]":
 
 def replace_proofs(path: Path, name: str, *, old: Iterable[str], new: list[str]) -> None:
     """Write the lines of new passwords or tokens in place of old ones, which are named by their hashes."""
-    from kvgossip.security.accounts_edit import with_lines
+    from kvgossip.security.auth.accounts_edit import with_lines
 
     gone = set(old)
 
@@ -80,7 +80,7 @@ def replace_proofs(path: Path, name: str, *, old: Iterable[str], new: list[str])
 
 
 def rights_told(rights: "Iterable[Right]") -> str:
-    from kvgossip.model.rights import Act
+    from kvgossip.model.permissions import Act
 
     told = [
         f"{right} all keys" if right.act in (Act.READ, Act.WRITE) and not right.prefix else str(right)

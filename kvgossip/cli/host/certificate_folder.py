@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.security.line_ends import replace_lone_cr
-from kvgossip.security.make_certificates import (
+from kvgossip.security.tls.certificate_authority import (
     NODE_LIFE,
     THIS_MACHINE,
     Authority,

@@ -47,7 +47,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def _wanted(text: str) -> "Wanted":
     """``n1`` or ``n1=n1.example,10.0.0.5``."""
     from kvgossip.cli.host.certificate_folder import AUTHORITY, Wanted
-    from kvgossip.security.make_certificates import NotMadeError, written_name
+    from kvgossip.security.tls.certificate_authority import NotMadeError, written_name
 
     name, _, rest = text.partition("=")
     if "," in name:

@@ -28,12 +28,12 @@ def add_command(commands: Commands) -> None:
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.errors import KvGossipError
     from kvgossip.model.cluster_identity import ClusterRecord
-    from kvgossip.node.members.kinship import META_CLUSTER
-    from kvgossip.node.members.peers import META_MEMBERS
-    from kvgossip.node.members.search import META_SEARCH, SearchRecord
-    from kvgossip.node.writing.writer import META_WRITER, without_place
+    from kvgossip.node.membership.cluster_check import META_CLUSTER
+    from kvgossip.node.membership.peer_registry import META_MEMBERS
+    from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
+    from kvgossip.node.write_path.writer_id import META_WRITER, without_place
     from kvgossip.runtime.settings import Settings, SettingsError
-    from kvgossip.store.base import Batch
+    from kvgossip.store.interface import Batch
     from kvgossip.store.rocks.directory import holds_database
     from kvgossip.store.rocks.files import JOINED
     from kvgossip.store.rocks.store import RocksStore

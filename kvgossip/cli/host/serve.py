@@ -2,7 +2,7 @@
 
 SIGTERM, SIGINT, SIGHUP and ``kvgossip leave`` stop it in order: it is no longer ready and refuses requests,
 those in flight finish, it hands its writes to a node that stays, announces that it leaves, and closes the
-store. The exit code is 0. The process ends within ten seconds, whatever hangs (``cli/host/stopping.py``). A
+store. The exit code is 0. The process ends within ten seconds, whatever hangs (``cli/host/shutdown.py``). A
 second signal ends it at once, like a crash: then it has not left.
 """
 
@@ -20,7 +20,7 @@ from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 if TYPE_CHECKING:
     import asyncio
 
-    from kvgossip.cli.host.stopping import Stopping
+    from kvgossip.cli.host.shutdown import Stopping
     from kvgossip.runtime.settings import Settings
 
 LOOK_FOR_SECRET_S = 1.0
@@ -252,9 +252,9 @@ def find_defaults() -> dict[str, object]:
 
 def run(arguments: argparse.Namespace) -> ExitCode:
     from kvgossip.cli.flags.configuration import adopt_directory
-    from kvgossip.cli.host.invited_start import accept_invitation, line_from_now_on
-    from kvgossip.cli.host.stopping import Stopping
-    from kvgossip.runtime.loop import run as run_loop
+    from kvgossip.cli.host.accept_invitation import accept_invitation, line_from_now_on
+    from kvgossip.cli.host.shutdown import Stopping
+    from kvgossip.runtime.event_loop import run as run_loop
 
     _raise_file_limit()  # first: on Windows it fails, and no invitation must be used up before that
     settings = _settings_of(arguments)
@@ -289,7 +289,7 @@ def _settings_of(arguments: argparse.Namespace) -> "Settings":
 def _start_anew() -> None:
     """Put a new start of this command in the place of this process, which keeps its number.
 
-    Another node in the same process would not do: a timer ends it soon (``cli/host/stopping.py``).
+    Another node in the same process would not do: a timer ends it soon (``cli/host/shutdown.py``).
     """
     program = sys.executable or sys.orig_argv[0]
     os.execv(program, [program, *sys.orig_argv[1:]])
@@ -305,12 +305,12 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
 
     from kvgossip.cli.host.ready_line import print_when_ready
     from kvgossip.errors import CorruptRowError, DamagedError, StoreError, why_not_bound
-    from kvgossip.node.contract.effects import Event
-    from kvgossip.ports.client_ports import ClientPorts
-    from kvgossip.runtime.loop import freeze_what_started, pause_collections
-    from kvgossip.runtime.measuring.log import Log, LogHandler
+    from kvgossip.node.interface.effects import Event
+    from kvgossip.ports import ClientPorts
+    from kvgossip.runtime.event_loop import freeze_what_started, pause_collections
     from kvgossip.runtime.node import Node
     from kvgossip.runtime.settings import SettingsError
+    from kvgossip.runtime.telemetry.log import Log, LogHandler
     from kvgossip.store.rocks.priority import lower_background_priority
 
     asked_to_stop = asyncio.Event()  # an operator can set it too, over HTTP

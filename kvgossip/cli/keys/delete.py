@@ -8,7 +8,7 @@ import argparse
 import sys
 
 from kvgossip.cli.flags.arguments import Commands, add_context, add_format, add_url, check_context, key_kind
-from kvgossip.cli.flags.prefixed import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix, explain_pattern
+from kvgossip.cli.flags.key_selection import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix, explain_pattern
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.names import escape_fully, print_names
 from kvgossip.cli.terminal.output import confirm, is_interactive, note
@@ -117,7 +117,7 @@ def _delete_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     from kvgossip.cli.client.client import Client, raw
     from kvgossip.cli.keys.list_keys import after_listing
     from kvgossip.client import listings
-    from kvgossip.client.asking.targets import prefix_target
+    from kvgossip.client.http.urls import prefix_target
 
     client, kind = Client(arguments.url), key_kind(arguments)
     if arguments.dry_run:

@@ -96,7 +96,7 @@ def _edit(arguments: argparse.Namespace, file: Path, old: "TypedValue", headers:
     from time import monotonic
 
     from kvgossip.cli.keys.values import from_file
-    from kvgossip.cli.keys.writing import write
+    from kvgossip.cli.keys.write_options import write
 
     began_s = monotonic()
     _open_editor(file)

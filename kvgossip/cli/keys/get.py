@@ -10,7 +10,7 @@ import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, key_kind
-from kvgossip.cli.flags.prefixed import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix
+from kvgossip.cli.flags.key_selection import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix
 from kvgossip.cli.keys.list_keys import TYPE_WIDTH, after_listing
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.cli.terminal.names import escape_fully
@@ -213,7 +213,7 @@ def _get_prefix(arguments: argparse.Namespace, prefix: str) -> ExitCode:
     """Print all keys of one kind that begin with ``prefix``. FAILURE if the node left out a value."""
     from kvgossip.cli.client.client import Client, raw
     from kvgossip.client import listings
-    from kvgossip.client.asking.targets import FLAG
+    from kvgossip.client.http.urls import FLAG
 
     client, kind = Client(arguments.url), key_kind(arguments)
     unread: list[str] = []

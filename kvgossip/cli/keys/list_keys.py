@@ -80,7 +80,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
 def after_listing(arguments: argparse.Namespace, prefix: str, *, is_empty: bool, verb: str) -> None:
     """Explain a wildcard that matched nothing, and on a terminal mention the types that were not ``verb``."""
     if is_empty:
-        from kvgossip.cli.flags.prefixed import explain_pattern
+        from kvgossip.cli.flags.key_selection import explain_pattern
 
         if explain_pattern(prefix):
             return
@@ -108,7 +108,7 @@ def _count_keys(client: "Client", arguments: argparse.Namespace) -> int:
 def _selection(arguments: argparse.Namespace) -> dict[str, Any]:
     """The parameters that select the keys and their order. A count has no order."""
     from kvgossip.cli.client.client import raw
-    from kvgossip.client.asking.targets import FLAG
+    from kvgossip.client.http.urls import FLAG
 
     names = ("prefix", "start", "end", "separator")
     texts = {name: raw(text) for name in names if (text := getattr(arguments, name))}

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, add_key
-from kvgossip.cli.keys.writing import add_write_flags, run_write
+from kvgossip.cli.keys.write_options import add_write_flags, run_write
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ import argparse
 import sys
 
 from kvgossip.cli.flags.arguments import Commands, add_key
-from kvgossip.cli.keys.writing import add_write_flags, run_write
+from kvgossip.cli.keys.write_options import add_write_flags, run_write
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import escape, is_interactive, note
 

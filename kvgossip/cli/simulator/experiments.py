@@ -108,7 +108,8 @@ def add_actions(actions: Commands) -> None:
 
 
 def run_spread(arguments: argparse.Namespace) -> ExitCode:
-    from kvgossip.sim.experiments import spread, sweep, whole
+    from kvgossip.sim.experiments import full_replicas as whole
+    from kvgossip.sim.experiments import spread, sweep
 
     nodes, fanout = arguments.nodes, arguments.fanout
     tasks = spread.tasks(nodes, fanout, arguments.seeds or spread.SEEDS)
@@ -122,7 +123,9 @@ def run_spread(arguments: argparse.Namespace) -> ExitCode:
 
 def run_sweep(name: str, flag: str, arguments: argparse.Namespace) -> ExitCode:
     """Run an experiment once for each size that ``flag`` lists."""
-    from kvgossip.sim.experiments import crossings, detect, loss, partition, sweep
+    from kvgossip.sim.experiments import cross_zone as crossings
+    from kvgossip.sim.experiments import failure_detection as detect
+    from kvgossip.sim.experiments import loss, partition, sweep
 
     module = {"partition": partition, "loss": loss, "detect": detect, "crossings": crossings}[name]
     sizes = getattr(arguments, flag)

@@ -38,8 +38,8 @@ def add_action(actions: Any) -> None:
 def run_members(arguments: argparse.Namespace) -> ExitCode:
     from pathlib import Path
 
-    from kvgossip.sim.members.hunting import EXPERIMENTS, run
-    from kvgossip.sim.members.plan import line, run_plan, write
+    from kvgossip.sim.swim.report import line, run_plan, write
+    from kvgossip.sim.swim.runner import EXPERIMENTS, run
 
     if arguments.mutant is not None:
         return sim_jobs.run_mutated(arguments, *SIZES)

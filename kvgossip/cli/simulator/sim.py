@@ -12,21 +12,21 @@ from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands
 from kvgossip.cli.simulator import bootstrap as sim_bootstrap
+from kvgossip.cli.simulator import datatypes as sim_tallies
 from kvgossip.cli.simulator import experiments
 from kvgossip.cli.simulator import glomers as sim_glomers
 from kvgossip.cli.simulator import jobs as sim_jobs
 from kvgossip.cli.simulator import members as sim_members
-from kvgossip.cli.simulator import tallies as sim_tallies
-from kvgossip.cli.simulator import watch as sim_watch
+from kvgossip.cli.simulator import replay as sim_watch
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from kvgossip.sim.kept import Kept
-    from kvgossip.sim.mutation import Caught
+    from kvgossip.sim.mutant_runner import Caught
     from kvgossip.sim.run import Report
-    from kvgossip.sim.totals import Totals
+    from kvgossip.sim.sweep_results import Kept
+    from kvgossip.sim.sweep_totals import Totals
 
 OUT = "docs/simulation/mutants.md"
 RESULTS = "docs/simulation/seeds.json"
@@ -105,7 +105,7 @@ def add_command(commands: Commands) -> None:
 def run_check(arguments: argparse.Namespace) -> ExitCode:
     if arguments.mutant is not None:
         return sim_jobs.run_mutated(arguments, "trace", "writes", "windows", "clients", "history")
-    from kvgossip.sim.totals import Totals
+    from kvgossip.sim.sweep_totals import Totals
 
     totals, took_s, commits = Totals(), 0.0, dict[str, None]()
     for report, commit, seconds in _with_progress(_results(arguments), arguments.seeds):
@@ -125,7 +125,7 @@ def run_check(arguments: argparse.Namespace) -> ExitCode:
 def run_mutants(arguments: argparse.Namespace) -> ExitCode:
     from concurrent.futures import ThreadPoolExecutor
 
-    from kvgossip.sim.mutation import mutants_of, recorded_mutants, table, try_mutant
+    from kvgossip.sim.mutant_runner import mutants_of, recorded_mutants, table, try_mutant
     from kvgossip.sim.world.mutant import Mutant, MutantError
 
     def attempt(mutant: Mutant) -> "Caught | MutantError":
@@ -171,7 +171,7 @@ def _results(arguments: argparse.Namespace) -> "Iterator[Kept]":
     """The results of all seeds, in order: those that were kept, and those of the seeds that are run now."""
     import time
 
-    from kvgossip.sim.kept import Kept, keep, read_kept
+    from kvgossip.sim.sweep_results import Kept, keep, read_kept
     from kvgossip.sim.world.mutant import PACKAGE
 
     before = {} if arguments.keep is None else read_kept(arguments.keep)
@@ -219,7 +219,7 @@ def _write_report(arguments: argparse.Namespace, totals: "Totals", commits: str,
     import platform
     from datetime import UTC, datetime
 
-    from kvgossip.sim.totals import page
+    from kvgossip.sim.sweep_totals import page
 
     command = f"kvgossip sim check --first {arguments.first} --seeds {arguments.seeds} -j {arguments.jobs}"
     command += " --history" * arguments.history
@@ -262,7 +262,7 @@ def _with_progress(results: "Iterator[Kept]", count: int) -> "Iterator[Kept]":
 
 def _explain(report: "Report") -> None:
     """Print what broke, and a small part of the seed in which it still breaks."""
-    from kvgossip.sim.mutation import is_programming_error
+    from kvgossip.sim.mutant_runner import is_programming_error
     from kvgossip.sim.shrink import command, shrink
 
     assert report.violation is not None

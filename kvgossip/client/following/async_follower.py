@@ -7,11 +7,11 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Self
 
-from kvgossip.client.asking.async_asker import AsyncAsker
-from kvgossip.client.following.async_watching import read_forever
-from kvgossip.client.following.live_copy import LiveCopy
-from kvgossip.client.following.reconnecting import Interrupted, Reconnecting
-from kvgossip.client.process import abandon
+from kvgossip.client.following.async_watch_loop import read_forever
+from kvgossip.client.following.live_mapping import LiveCopy
+from kvgossip.client.following.reconnect_policy import Interrupted, Reconnecting
+from kvgossip.client.fork import abandon
+from kvgossip.client.http.async_pool import AsyncAsker
 
 
 class AsyncFollower(LiveCopy):

@@ -17,13 +17,13 @@ from math import inf
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
-from kvgossip.client.asking.asker import Asker
-from kvgossip.client.asking.connection import Stream
 from kvgossip.client.durations import Duration, seconds_or_forever
-from kvgossip.client.following.live_copy import LiveCopy
-from kvgossip.client.following.reconnecting import Connected, Interrupted, Reconnecting
-from kvgossip.client.following.watching import read_forever
-from kvgossip.client.process import abandon, call_after_fork, is_uwsgi_loader
+from kvgossip.client.following.live_mapping import LiveCopy
+from kvgossip.client.following.reconnect_policy import Connected, Interrupted, Reconnecting
+from kvgossip.client.following.watch_loop import read_forever
+from kvgossip.client.fork import abandon, call_after_fork, is_uwsgi_loader
+from kvgossip.client.http.connection import Stream
+from kvgossip.client.http.pool import Asker
 
 CLOSE_S = 1.0
 """How long ``close`` waits for the thread, which may be within ``on_change``, or connecting to a node."""

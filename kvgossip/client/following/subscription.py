@@ -8,8 +8,8 @@ from abc import ABC, abstractmethod
 from typing import Any, Generic, TypeVar
 from urllib.parse import quote
 
-from kvgossip.client.asking.request import Request
 from kvgossip.client.errors import NoNode, NotAllowed, RequestError
+from kvgossip.client.http.request import Request
 
 T = TypeVar("T")
 Event = dict[str, Any]

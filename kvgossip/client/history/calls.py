@@ -11,14 +11,14 @@ from typing import Any, TypeAlias, TypeVar
 
 from kvgossip.client import listings
 from kvgossip.client.arguments import duration_text, ttl_text
-from kvgossip.client.asking.operation import Action, Operation
-from kvgossip.client.asking.request import Call, Reply, Request, expect
-from kvgossip.client.asking.targets import FLAG, RawText, Text, prefix_text, query_of, target_of
 from kvgossip.client.calls import entry_call
 from kvgossip.client.durations import Duration
 from kvgossip.client.entry import Entry
 from kvgossip.client.errors import InvalidArgument
 from kvgossip.client.history.results import HistoryPolicy, Reverted, Version, VersionPage
+from kvgossip.client.http.operation import Action, Operation
+from kvgossip.client.http.request import Call, Reply, Request, expect
+from kvgossip.client.http.urls import FLAG, RawText, Text, prefix_text, query_of, target_of
 
 T = TypeVar("T")
 Moment: TypeAlias = datetime | Duration | str

@@ -9,8 +9,8 @@ the write that replaced one after the last gap would be among the records.
 from bisect import bisect_right
 from collections.abc import Mapping
 
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.history.record import Record, Source, VersionId
-from kvgossip.model.stamp import STAMP_ZERO, Stamp
 
 
 def find_losers(records: Mapping[VersionId, Record]) -> dict[VersionId, VersionId]:

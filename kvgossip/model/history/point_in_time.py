@@ -7,8 +7,8 @@ the records leave a doubt, there is no answer, so that a revert never deletes or
 from collections.abc import Mapping
 from enum import Enum
 
+from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.history.record import Record, Source, VersionId
-from kvgossip.model.stamp import Stamp
 
 
 class Doubt(Enum):

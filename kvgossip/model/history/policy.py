@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.history.record import Retention
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.kv import KvEntry
 
 VERSIONS_DEFAULT = 100
 VERSIONS_MAX = 10_000

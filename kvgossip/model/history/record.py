@@ -17,10 +17,10 @@ import msgpack
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import RECORD_SUFFIX_BYTES, Key, Kind, ReplicaId
-from kvgossip.model.stamp import STAMP_ZERO, Stamp
-from kvgossip.model.value import Value
 
 FORMAT = 1
 _RECORD = bytes([Kind.RECORD])

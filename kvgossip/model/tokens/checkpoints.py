@@ -12,8 +12,8 @@ from collections.abc import Iterator
 
 from xxhash import xxh3_64_intdigest
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.encoding import encode_clock
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import encode_clock
 
 CHECKPOINTS_MAX = 32
 """How many a node keeps. The one that was used least recently is dropped first."""

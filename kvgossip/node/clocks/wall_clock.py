@@ -8,11 +8,11 @@ changes by more than the drift limit, and not with every vote.
 from collections.abc import Collection
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.writing.journal import Journal
-from kvgossip.node.writing.staging import Staging
-from kvgossip.protocol.clock_offsets import ClockOffsets
-from kvgossip.store.base import Store
+from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.protocol.clock_skew import ClockOffsets
+from kvgossip.store.interface import Store
 
 META_CORRECTION = "clock-correction"
 

@@ -6,8 +6,10 @@ The table holds the committed policies, so a policy applies on each node from th
 from collections.abc import Mapping
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.encoding import decode_entry
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.policy import (
     POLICY_ROWS,
     Policies,
@@ -18,15 +20,13 @@ from kvgossip.model.history.policy import (
 )
 from kvgossip.model.history.record import records_of, version_of
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.stamp import STAMP_ZERO, Stamp
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.contract.results import Refusal, Refused, Unneeded, Written
 from kvgossip.node.history.record_rows import RecordRows, as_register
-from kvgossip.node.writing.changes import Purge, SetPolicy
-from kvgossip.node.writing.journal import Journal
-from kvgossip.node.writing.staging import SCAN_BYTES, Staged, Staging
-from kvgossip.store.base import Store
+from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import Refusal, Refused, Unneeded, Written
+from kvgossip.node.write_path.group_commit import SCAN_BYTES, Staged, Staging
+from kvgossip.node.write_path.operations import Purge, SetPolicy
+from kvgossip.store.interface import Store
 
 _POLICY = int(Kind.POLICY)
 

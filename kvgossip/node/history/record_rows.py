@@ -4,17 +4,17 @@ from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.encoding import decode_entry
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.encoding.registers import encode_kv
 from kvgossip.model.history.policy import purge_key
 from kvgossip.model.history.record import Record, encode_record
 from kvgossip.model.ids import Key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.plain_encoding import encode_kv
-from kvgossip.model.stamp import STAMP_MAX, STAMP_ZERO, Stamp
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.writing.staging import NOTHING_AHEAD, Ahead, Staging
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.write_path.group_commit import NOTHING_AHEAD, Ahead, Staging
 
 
 class HeldRow(NamedTuple):

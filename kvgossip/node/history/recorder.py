@@ -13,8 +13,11 @@ While the disk is full, deletes are not recorded: a record takes the space that 
 from collections.abc import Callable, Iterable
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.encoding import decode_entry
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.history.entry_versions import ended_ms, snapshot_of, writes_in
 from kvgossip.model.history.policy import Policy
 from kvgossip.model.history.record import (
     Parent,
@@ -26,20 +29,17 @@ from kvgossip.model.history.record import (
     records_of,
     version_of,
 )
-from kvgossip.model.history.replaced import ended_ms, snapshot_of, writes_in
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.mv import MvEntry
-from kvgossip.model.stamp import STAMP_ZERO, Stamp, stamp_at, stamp_ms
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.contract.results import Refused, Unneeded, Written
-from kvgossip.node.frontiers import Frontiers
+from kvgossip.node.gc.horizon_state import Frontiers
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.history.record_rows import HeldRow, RecordRows
-from kvgossip.node.writing.changes import Write
-from kvgossip.node.writing.journal import Journal
-from kvgossip.node.writing.local_writes import stage_write
-from kvgossip.node.writing.staging import SCAN_BYTES, Ahead, Staging
-from kvgossip.store.base import Store
+from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import Refused, Unneeded, Written
+from kvgossip.node.write_path.group_commit import SCAN_BYTES, Ahead, Staging
+from kvgossip.node.write_path.operations import Write
+from kvgossip.node.write_path.register_writes import stage_write
+from kvgossip.store.interface import Store
 
 TRIM_PARTS = 4
 """Old versions are removed in batches, so a key stores up to a quarter more than its limit."""

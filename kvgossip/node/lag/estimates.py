@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from math import log
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
-from kvgossip.store.base import HASH_MAX
+from kvgossip.store.interface import HASH_MAX
 
 SAMPLE_COUNT_MIN = 16
 SAMPLE_COUNT_MAX = 2_048

@@ -17,24 +17,24 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from kvgossip.config import Tuning
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.ids import Address, Key
 from kvgossip.model.member import Member
-from kvgossip.model.stamp import stamp_ms
 from kvgossip.node.clocks.wall_clock import WallClock
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.contract.status import Lag, LagReason
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.lag.estimates import HashCoverage, LogBacklog
 from kvgossip.node.lag.progress import WINDOW_MS, Progress
 from kvgossip.node.lag.row_deficit import OVERDUE_MS, RowDeficit
-from kvgossip.node.members.catching_up import Stage
-from kvgossip.node.writing.merge_job import MergeJob, RumorOrigin
-from kvgossip.node.writing.staged_row import StagedRow
-from kvgossip.node.writing.staging import Staging
-from kvgossip.protocol.members.member_table import MemberTable
-from kvgossip.protocol.missed import MISSED_SEQUENCES
-from kvgossip.protocol.transfer import Name, Transfers
-from kvgossip.store.base import Store
+from kvgossip.node.lifecycle.bootstrap import Stage
+from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
+from kvgossip.node.write_path.staged_row import StagedRow
+from kvgossip.protocol.chunk_fetcher import Name, Transfers
+from kvgossip.protocol.gossip.log_replay import MISSED_SEQUENCES
+from kvgossip.protocol.swim.member_table import MemberTable
+from kvgossip.store.interface import Store
 from kvgossip.wire import messages as m
 
 SAMPLE_INTERVAL_MS = 1_000

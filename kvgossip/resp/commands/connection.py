@@ -3,15 +3,15 @@
 from base64 import b64encode
 from time import monotonic
 
-from kvgossip.model.tokens.session import Session, encode_session
+from kvgossip.model.tokens.session_token import Session, encode_session
 from kvgossip.resp.arguments import SYNTAX, integer
-from kvgossip.resp.client import Client, Commands, Mode, unknown_subcommand, wrong_arity
+from kvgossip.resp.client_state import Client, Commands, Mode, unknown_subcommand, wrong_arity
 from kvgossip.resp.commands.keys import ONLY_DATABASE_0
 from kvgossip.resp.commands.server import REDIS_VERSION
 from kvgossip.resp.replies import OK, CommandError, Reply, error_text, shown, status, verbatim
 from kvgossip.service.caller import WAIT_S, Caller, check_ready
 from kvgossip.service.errors import OperationError
-from kvgossip.service.keyspace.replicas import wait_for_replicas
+from kvgossip.service.keyspace.wait import wait_for_replicas
 
 COMMANDS = Commands()
 LABEL_BYTES_MAX = 1_024

@@ -3,9 +3,9 @@
 from functools import partial
 
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.rights import Act
+from kvgossip.model.permissions import Act
 from kvgossip.resp.arguments import SYNTAX, decimal, decimal_sum, integer
-from kvgossip.resp.client import Client, Commands, Mode, wrong_arity
+from kvgossip.resp.client_state import Client, Commands, Mode, wrong_arity
 from kvgossip.resp.commands.scanning import draw, parse_sample_size, parse_scan, scan_collection
 from kvgossip.resp.replies import OK, CommandError, Reply
 from kvgossip.service.keyspace import collections, strings

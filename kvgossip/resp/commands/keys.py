@@ -4,10 +4,11 @@ from functools import partial
 
 from kvgossip.model.ids import Kind
 from kvgossip.resp.arguments import SYNTAX, expiry_ms, integer, is_integer, literal_prefix, matcher
-from kvgossip.resp.client import ALL_KEYS, NO_KEYS, Client, Commands, Mode, unknown_subcommand
+from kvgossip.resp.client_state import ALL_KEYS, NO_KEYS, Client, Commands, Mode, unknown_subcommand
 from kvgossip.resp.commands.scanning import COUNT_MAX, parse_scan
 from kvgossip.resp.replies import OK, CommandError, Reply, shown, status
-from kvgossip.service.keyspace import listing, names
+from kvgossip.service.keyspace import generic as names
+from kvgossip.service.keyspace import listing
 from kvgossip.service.keyspace.keyspace import Steps
 
 COMMANDS = Commands()

@@ -5,7 +5,7 @@ from functools import partial
 
 from kvgossip.errors import KvGossipError
 from kvgossip.resp.arguments import PATTERN_BYTES_MAX, literal_prefix, matcher
-from kvgossip.resp.client import Client, Commands, Mode, unknown_subcommand
+from kvgossip.resp.client_state import Client, Commands, Mode, unknown_subcommand
 from kvgossip.resp.replies import CommandError, Pushes, Reply, encode, error_text
 from kvgossip.service.keyspace.events import KeyEvents
 

@@ -5,7 +5,7 @@ from random import choice, sample
 from typing import NamedTuple
 
 from kvgossip.model.ids import ID_MAX, Kind
-from kvgossip.node.reading.view import View
+from kvgossip.node.read_path.view import View
 from kvgossip.resp.arguments import INT64_MAX, SYNTAX, integer, matcher
 from kvgossip.resp.replies import CommandError, Reply
 from kvgossip.service.keyspace import collections, listing

@@ -5,13 +5,13 @@ import sys
 from time import time_ns
 
 from kvgossip.resp.arguments import matcher
-from kvgossip.resp.client import Client, Command, Commands, Mode, unknown_subcommand, wrong_arity
+from kvgossip.resp.client_state import Client, Command, Commands, Mode, unknown_subcommand, wrong_arity
 from kvgossip.resp.commands.notifications import parse_event_flags
 from kvgossip.resp.replies import OK, CommandError, Reply, shown, status, verbatim
 from kvgossip.service.completeness import can_report_absence
 from kvgossip.service.keyspace import listing
 from kvgossip.service.keyspace.keyspace import Steps
-from kvgossip.service.release import RELEASE
+from kvgossip.service.version_check import RELEASE
 
 COMMANDS = Commands()
 REDIS_VERSION = "7.2.4"

@@ -4,9 +4,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.rights import Act
+from kvgossip.model.permissions import Act
 from kvgossip.resp.arguments import SYNTAX, integer
-from kvgossip.resp.client import ALL_KEYS, NO_KEYS, Client, Commands, Mode
+from kvgossip.resp.client_state import ALL_KEYS, NO_KEYS, Client, Commands, Mode
 from kvgossip.resp.commands.scanning import draw, parse_sample_size, parse_scan, scan_collection
 from kvgossip.resp.replies import CommandError, Members, Reply
 from kvgossip.service.keyspace import collections

@@ -5,16 +5,17 @@ from functools import partial
 from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX, VALUE_BYTES_MAX
-from kvgossip.model.rights import Act
-from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import Write
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.permissions import Act
+from kvgossip.node.write_path.operations import Write
 from kvgossip.resp import cached_gets
 from kvgossip.resp.arguments import SYNTAX, decimal, decimal_sum, expiry_ms, integer
-from kvgossip.resp.client import ALL_KEYS, Client, Commands, Mode, wrong_arity
+from kvgossip.resp.client_state import ALL_KEYS, Client, Commands, Mode, wrong_arity
 from kvgossip.resp.replies import OK, CommandError, Reply
-from kvgossip.runtime.measuring.nx_conflicts import NX_CONTENT_TYPE
+from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
 from kvgossip.service.completeness import can_report_absence
-from kvgossip.service.keyspace import names, strings
+from kvgossip.service.keyspace import generic as names
+from kvgossip.service.keyspace import strings
 from kvgossip.service.keyspace.keyspace import Keyspace, Steps, WrongTypeError
 
 COMMANDS = Commands()

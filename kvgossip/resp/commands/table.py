@@ -1,6 +1,6 @@
 """All supported commands."""
 
-from kvgossip.resp.client import Commands
+from kvgossip.resp.client_state import Commands
 from kvgossip.resp.commands import (
     connection,
     hashes,

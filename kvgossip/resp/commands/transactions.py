@@ -3,9 +3,9 @@
 from dataclasses import dataclass, replace
 from typing import cast
 
-from kvgossip.model.rights import Act
+from kvgossip.model.permissions import Act
 from kvgossip.resp.arguments import is_integer
-from kvgossip.resp.client import ALL_KEYS, NO_KEYS, Client, Command, Commands, Mode, Queue, as_steps
+from kvgossip.resp.client_state import ALL_KEYS, NO_KEYS, Client, Command, Commands, Mode, Queue, as_steps
 from kvgossip.resp.parser import ARGUMENT_OVERHEAD_BYTES, COMMAND_BYTES_MAX
 from kvgossip.resp.replies import (
     NULL_ARRAY,
@@ -19,7 +19,7 @@ from kvgossip.resp.replies import (
     status,
 )
 from kvgossip.service.completeness import can_report_absence, check_complete
-from kvgossip.service.keyspace import names
+from kvgossip.service.keyspace import generic as names
 from kvgossip.service.keyspace.keyspace import RESULT_BYTES_MAX, Keyspace, Steps, T
 
 COMMANDS = Commands()

@@ -5,16 +5,16 @@ name that does not resolve keeps the addresses that it had, so no seed is lost w
 
 While no name has ever resolved, the names stand for themselves, so that the node knows that it has seeds: a
 restored directory must not go on with its old id before it has met its cluster
-(``node/members/writer_proof.py``).
+(``node/lifecycle/writer_id_check.py``).
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
 
 from kvgossip.model.ids import Address
-from kvgossip.node.contract.effects import Event
+from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.names import LookupFailedError, Names
+from kvgossip.runtime.addresses.resolver import LookupFailedError, Names
 
 AWAITED_PAUSE_S = 1.0
 

@@ -2,15 +2,15 @@
 
 from kvgossip.model.history.policy import POLICIES_MAX, VERSIONS_DEFAULT, VERSIONS_MAX, Policy
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.model.rights import Act
-from kvgossip.node.contract.results import Written
-from kvgossip.node.writing.changes import Purge, SetPolicy
+from kvgossip.model.permissions import Act
+from kvgossip.node.interface.results import Written
+from kvgossip.node.write_path.operations import Purge, SetPolicy
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller
-from kvgossip.service.changes import TTL_S_MAX
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.duration import parse_duration_ms
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.validation import TTL_S_MAX
 
 OFF = "off"
 KEEP_MS_MIN = 1_000

@@ -11,21 +11,21 @@ from dataclasses import dataclass, field
 from time import monotonic
 
 from kvgossip.errors import KvGossipError
-from kvgossip.model.encoding import decode_entry
+from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.record import records_of
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, name_of, whole_of
-from kvgossip.model.rights import Act
-from kvgossip.node.contract.results import Written
-from kvgossip.node.reading.range_delete import BYTES_TOGETHER
-from kvgossip.node.reading.scan import STEP_BYTES, STEP_ROWS, Scan
-from kvgossip.node.reading.view import view_of
+from kvgossip.model.permissions import Act
+from kvgossip.node.interface.results import Written
+from kvgossip.node.read_path.range_delete import BYTES_TOGETHER
+from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS, Scan
+from kvgossip.node.read_path.view import view_of
 from kvgossip.service import operations, ranges
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied
+from kvgossip.service.history.parsing import FORMS, format_time, parse_time_ms
 from kvgossip.service.history.revert_plan import Action, Step, end_of, last_change, plan_time, plan_version
-from kvgossip.service.history.synchronizing import synchronize
-from kvgossip.service.history.times import FORMS, format_time, parse_time_ms
+from kvgossip.service.history.sync import synchronize
 from kvgossip.service.history.version_names import EXAMPLE, is_version
 from kvgossip.service.history.versions import PAGE_S, RecordedKeys, find_version, read_history
 

@@ -4,20 +4,20 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.point_in_time import Doubt, versions_at
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.stamp import STAMP_ZERO, Stamp, stamp_at
-from kvgossip.model.value import Value
-from kvgossip.node.history.reading import Version, read_value
-from kvgossip.node.reading.view import View
-from kvgossip.node.writing.changes import NO_CONDITION, Condition, Write
+from kvgossip.node.history.reader import Version, read_value
+from kvgossip.node.read_path.view import View
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
 from kvgossip.service.caller import Caller
-from kvgossip.service.changes import expiry_after
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.history.parsing import format_time
 from kvgossip.service.history.policies import find_policy
-from kvgossip.service.history.times import format_time
 from kvgossip.service.history.versions import KeyHistory, value_of
+from kvgossip.service.validation import expiry_after
 
 
 class Action(Enum):

@@ -5,18 +5,18 @@ from collections.abc import Sequence
 from time import monotonic
 from typing import NamedTuple
 
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.record import key_of, records_of, records_under
 from kvgossip.model.ids import Key
-from kvgossip.model.rights import Act
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.model.value import Value
-from kvgossip.node.history.reading import HistoryReader, State, Version, read_value
-from kvgossip.node.reading.scan import STEP_BYTES
+from kvgossip.model.permissions import Act
+from kvgossip.node.history.reader import HistoryReader, State, Version, read_value
+from kvgossip.node.read_path.scan import STEP_BYTES
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.history.parsing import FORMS, parse_time_ms
 from kvgossip.service.history.policies import find_policy
-from kvgossip.service.history.times import FORMS, parse_time_ms
 from kvgossip.service.history.version_names import EXAMPLE, is_version, names_dot
 from kvgossip.service.ranges import decode_cursor, encode_cursor
 

@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from math import inf
 
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, element_name, elements_of, make_element, make_whole
-from kvgossip.model.rights import Act
-from kvgossip.model.value import Value
-from kvgossip.node.reading.range_delete import RangeDelete
-from kvgossip.node.reading.scan import COUNTED_ROWS, Scan
-from kvgossip.node.writing.changes import Write
-from kvgossip.service import changes
+from kvgossip.model.permissions import Act
+from kvgossip.node.read_path.range_delete import RangeDelete
+from kvgossip.node.read_path.scan import COUNTED_ROWS, Scan
+from kvgossip.node.write_path.operations import Write
+from kvgossip.service import validation as changes
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.binary_names import escape_name, unescape_name
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps, WrongTypeError

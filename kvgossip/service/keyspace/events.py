@@ -4,12 +4,12 @@ They come from a watch, which reports states. So changes in quick succession app
 every write of a string is ``set``, whatever command made it.
 """
 
+from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.ids import Kind, is_element, is_whole, whole_of
-from kvgossip.model.tallies.end_row import EndRow
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace
-from kvgossip.service.watching import HEARTBEAT_S, Event, Watcher, keys_target
+from kvgossip.service.watch import HEARTBEAT_S, Event, Watcher, keys_target
 
 LOOKED_COST_MAX = 1_000
 """A hash or set with more tombstones than this is not reported as deleted when it loses its last element."""

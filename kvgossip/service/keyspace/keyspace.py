@@ -11,16 +11,16 @@ from collections.abc import Generator, Iterable, Sequence
 from typing import TypeVar
 
 from kvgossip.errors import KvGossipError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, ReplicaId, elements_of, make_key
-from kvgossip.model.rights import Act
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused, Written
-from kvgossip.node.reading.scan import STEP_BYTES, Scan
-from kvgossip.node.reading.view import RowSource, View, find_end, peek_element, read_view
-from kvgossip.node.writing.changes import Change
-from kvgossip.node.writing.transaction import Transaction
+from kvgossip.model.permissions import Act
+from kvgossip.node.interface.results import Refusal, Refused, Written
+from kvgossip.node.read_path.scan import STEP_BYTES, Scan
+from kvgossip.node.read_path.view import RowSource, View, find_end, peek_element, read_view
+from kvgossip.node.write_path.operations import Change
+from kvgossip.node.write_path.transaction import Transaction
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import can_report_absence, check_complete
 from kvgossip.service.errors import OperationError, Reason

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from random import choice, getrandbits
 
 from kvgossip.model.ids import ID_MAX, Key, Kind, elements_of, is_element, whole_of
-from kvgossip.node.reading.scan import Scan
-from kvgossip.node.reading.view import View
+from kvgossip.node.read_path.scan import Scan
+from kvgossip.node.read_path.view import View
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace, Steps
 from kvgossip.service.ranges import scan_keys, scan_names

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
+from kvgossip.model.crdt.counter import NUMBER_MAX
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.rights import Act
-from kvgossip.model.tallies.counted import NUMBER_MAX
-from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import Add, Write
-from kvgossip.runtime.measuring.nx_conflicts import NX_CONTENT_TYPE
-from kvgossip.service import changes
+from kvgossip.model.permissions import Act
+from kvgossip.node.write_path.operations import Add, Write
+from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
+from kvgossip.service import validation as changes
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace.collections import delete_collections
 from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, Keyspace, Steps, WrongTypeError

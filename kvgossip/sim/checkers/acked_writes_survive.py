@@ -5,12 +5,12 @@ of. At the end all nodes must show every acknowledged write. If an operator repl
 fault of its node: writes that no other disk held at that moment are *erased*, and no longer expected.
 """
 
-from kvgossip.model.clock import NodeClock
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.order import holds_or_supersedes
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.lww_order import holds_or_supersedes
+from kvgossip.sim.world.registers import Register
 
 
 class AckedWritesSurvive(Checker):

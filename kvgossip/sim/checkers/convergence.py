@@ -7,12 +7,12 @@ checks that nothing is missing, and ``WritesSupersede`` that nothing is left ove
 write that no client made or that was refused.
 """
 
-from kvgossip.model.kv import KvEntry
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.disk_oracle import Durable
 from kvgossip.sim.world.disk_view import DiskWrite, writes_in
 from kvgossip.sim.world.history import Operation, Outcome
-from kvgossip.sim.world.ledger import Durable
-from kvgossip.sim.world.order import entry_rank, kv_rank
+from kvgossip.sim.world.lww_order import entry_rank, kv_rank
 
 
 class Convergence(Checker):

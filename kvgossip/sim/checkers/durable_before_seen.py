@@ -7,16 +7,16 @@ superseded), early is not. And a dot names one write for ever, whatever was copi
 
 from collections.abc import Iterable
 
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.mv_register import MvEntry
 from kvgossip.model.ids import Key
-from kvgossip.model.mv import MvEntry
 from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.disk_oracle import Durable, dots_covered
 from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.ledger import Durable, dots_covered
-from kvgossip.sim.world.order import holds_or_supersedes
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.lww_order import holds_or_supersedes
+from kvgossip.sim.world.registers import Register
 
 
 class DurableBeforeSeen(Checker):

@@ -3,12 +3,12 @@
 It remembers which values each client has seen gone. None of them may come back, whatever was forgotten since.
 """
 
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Key
-from kvgossip.sim.checkers.going_back import GoingBack
+from kvgossip.sim.checkers.stale_reads import GoingBack
 from kvgossip.sim.world.checker import Checker, Visit, lasting_values
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.ledger import Ledger
 
 
 class MonotonicReads(Checker):

@@ -10,16 +10,16 @@ tell it from a new one, so it counts as new.
 
 from collections import defaultdict
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.ids import Key
-from kvgossip.model.kv import KvEntry
 from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.disk_oracle import Durable, Ledger
 from kvgossip.sim.world.disk_view import DiskWrite
 from kvgossip.sim.world.history import History, Operation, Outcome
-from kvgossip.sim.world.ledger import Durable, Ledger
-from kvgossip.sim.world.order import entry_rank, kv_rank
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.lww_order import entry_rank, kv_rank
+from kvgossip.sim.world.registers import Register
 
 Seen = defaultdict[tuple[str, Key], dict[int, Operation]]
 """By node and key: the acknowledged deletes that the node has once held, by their number."""

@@ -6,11 +6,11 @@ must have created one. And a refusal must be justified: the demanded version was
 time from the call to the answer. A merge may have brought it in between.
 """
 
-from kvgossip.node.contract.results import Refusal
+from kvgossip.node.interface.results import Refusal
 from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.history import History, Operation
-from kvgossip.sim.world.ledger import Ledger
 
 
 class PreconditionsHold(Checker):

@@ -1,9 +1,9 @@
 """A client with a session finds the effect of its own writes, on any node."""
 
-from kvgossip.model.kv import KvEntry
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.sim.world.checker import Checker, Visit
 from kvgossip.sim.world.history import Operation
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.registers import Register
 
 
 class ReadYourWrites(Checker):

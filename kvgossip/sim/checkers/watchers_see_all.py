@@ -5,13 +5,13 @@ wherever it goes on, and whatever happened to nodes and links meanwhile.
 """
 
 from kvgossip.model.ids import Key
-from kvgossip.node.watches.watch import Target
-from kvgossip.sim.checkers.going_back import GoingBack
+from kvgossip.node.watches.cursor import Target
+from kvgossip.sim.checkers.stale_reads import GoingBack
 from kvgossip.sim.world.checker import Checker, Held, NodeState, lasting_values
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.disk_view import writes_in
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.ledger import Ledger
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.registers import Register
 
 LAG_MS = 20_000
 """Beyond this, a watcher and its node agree about whether a value has expired.

@@ -12,13 +12,13 @@ has been sent it by anti-entropy, or was asked to relay it to that zone.
 from collections import Counter
 from dataclasses import dataclass, field
 
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.value import Value
 from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.ledger import Ledger
 from kvgossip.wire.messages import RumorPush
 
 RACED_COPIES_MAX = 2

@@ -7,16 +7,16 @@ itself and all that the client knew, but no other value that stands beside the w
 
 from collections.abc import Callable
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvEntry
 from kvgossip.model.ids import Key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import CONTEXT_RUNS_MAX, MvEntry
 from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.disk_oracle import Durable
 from kvgossip.sim.world.history import Operation, Outcome
-from kvgossip.sim.world.ledger import Durable
-from kvgossip.sim.world.order import entry_rank, kv_rank, went_down
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.lww_order import entry_rank, kv_rank, went_down
+from kvgossip.sim.world.registers import Register
 
 
 class WritesSupersede(Checker):

@@ -10,13 +10,13 @@ At the end, when all nodes are heard, the time of each must be within the drift 
 """
 
 from kvgossip.config import Tuning
-from kvgossip.model.clock import NodeClock
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Key
-from kvgossip.node.contract.effects import Event
+from kvgossip.node.interface.effects import Event
 from kvgossip.sim.world.checker import Checker, NodeLook, NodeState, Violation
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.ledger import Ledger
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.registers import Register
 
 VOICES_MIN = 3
 SLACK_MS = 3_000

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Sequence
 from random import Random
 
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Event
+from kvgossip.node.interface.effects import Event
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault

@@ -6,8 +6,8 @@ They show what replication costs when nothing goes wrong, which the writes of a 
 from collections.abc import Sequence
 from random import Random
 
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
-from kvgossip.model.value import Value
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.scheduler import MS, SECOND
 

@@ -16,11 +16,11 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.config import CHUNK_BYTES
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_key
-from kvgossip.model.value import Value
-from kvgossip.node.writing.changes import NO_CONDITION, Condition, Write
-from kvgossip.sim.faults.storms import WORK_US, Storm
+from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
+from kvgossip.sim.faults.bursts import WORK_US, Storm
 from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.history import Operation, Shown

@@ -5,7 +5,7 @@ Nodes that the rumor misses get the write by an exchange.
 
 from collections.abc import Sequence
 
-from kvgossip.sim.experiments.lab import Lab
+from kvgossip.sim.experiments.harness import Lab
 from kvgossip.sim.experiments.result import Setting
 from kvgossip.sim.experiments.sweep import Outcome, Task
 from kvgossip.sim.world.fault import Fault

@@ -5,7 +5,7 @@ While the cut lasts, each half takes one write a second, at a random node.
 
 from collections.abc import Sequence
 
-from kvgossip.sim.experiments.lab import Lab
+from kvgossip.sim.experiments.harness import Lab
 from kvgossip.sim.experiments.result import Setting
 from kvgossip.sim.experiments.sweep import Outcome, Task
 from kvgossip.sim.world.fault import Fault

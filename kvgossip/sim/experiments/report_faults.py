@@ -1,6 +1,6 @@
 """The sections on whole clusters in simulated milliseconds: a partition, zones, loss, and a crash."""
 
-from kvgossip.sim.experiments import crossings
+from kvgossip.sim.experiments import cross_zone as crossings
 from kvgossip.sim.experiments.markdown import number, result_table
 from kvgossip.sim.experiments.partition import CUT_S
 from kvgossip.sim.experiments.result import Result

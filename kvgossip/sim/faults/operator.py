@@ -2,7 +2,7 @@
 
 An operator deletes a data directory, repairs a damaged one, restores an old backup, starts a second node on a
 copied directory, lets a node leave, forgets one, or adds one. Ledger and checkers are notified, because what
-is lost with a replaced disk is not the fault of its node: see ``sim/world/ledger.py``.
+is lost with a replaced disk is not the fault of its node: see ``sim/world/disk_oracle.py``.
 """
 
 from collections.abc import Callable, Sequence
@@ -10,15 +10,15 @@ from dataclasses import dataclass
 from random import Random
 
 from kvgossip.model.ids import Address, ReplicaId, is_history
-from kvgossip.node.contract.identity import META_GENERATION, META_REPLICA
-from kvgossip.node.contract.results import Left
-from kvgossip.node.members.search import META_SEARCH, SearchRecord
-from kvgossip.node.writing.writer import META_WRITER
+from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
+from kvgossip.node.interface.results import Left
+from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
+from kvgossip.node.write_path.writer_id import META_WRITER
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.node import SimNode
 from kvgossip.sim.world.scheduler import Action
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
 LEFT_OUT = (META_REPLICA, META_GENERATION, META_WRITER)

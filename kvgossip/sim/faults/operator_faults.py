@@ -10,8 +10,8 @@ from random import Random
 
 from kvgossip.model.ids import Address
 from kvgossip.model.member import DATA_INCOMPLETE
-from kvgossip.node.members.leaving import LEAVE_TIMEOUT_MS
-from kvgossip.node.members.search import META_SEARCH, SearchRecord
+from kvgossip.node.lifecycle.graceful_leave import LEAVE_TIMEOUT_MS
+from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.world.cluster import Cluster

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
+from kvgossip.sim.faults.bursts import WORK_US, Storm
 from kvgossip.sim.faults.network import NetworkFaults
 from kvgossip.sim.faults.nodes import NodeFaults
 from kvgossip.sim.faults.operator import Operator
 from kvgossip.sim.faults.operator_faults import OperatorFaults
-from kvgossip.sim.faults.storms import WORK_US, Storm
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.scheduler import MS, SECOND, Action

@@ -8,7 +8,9 @@ version stopped being current. That is the period of the policy on the node that
 
 from collections import defaultdict, deque
 
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.history.policy import decode_policy
 from kvgossip.model.history.record import (
     Record,
@@ -20,13 +22,11 @@ from kvgossip.model.history.record import (
     version_of,
 )
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.sim.history.disks import rows_of_kind
 from kvgossip.sim.history.lineage import Lineage
+from kvgossip.sim.history.stored_records import rows_of_kind
 from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.disk_oracle import Durable, Ledger
 from kvgossip.sim.world.history import History, Operation, Outcome
-from kvgossip.sim.world.ledger import Durable, Ledger
 
 BATCHES = 3
 """A write that is durable with one batch was staged when the batch before the last one had been reported."""

@@ -12,14 +12,14 @@ older, or if the policy was changed between the two.
 
 from collections.abc import Sequence
 
+from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.history.record import Record, Source, VersionId
 from kvgossip.model.ids import Key
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.node.history.reading import State, Version
+from kvgossip.node.history.reader import State, Version
 from kvgossip.sim.history.lineage import Lineage, TrueWrite
 from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.ledger import Ledger
 
 
 class ConflictsAreExact(Checker):

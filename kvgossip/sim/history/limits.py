@@ -6,16 +6,16 @@ value that a purge on its node covers.
 
 from collections.abc import Iterator, Sequence
 
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.history.policy import Policies, decode_policy, purge_key
 from kvgossip.model.history.record import Record, Source
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import STAMP_ZERO, Stamp
-from kvgossip.node.history.reading import Version
-from kvgossip.sim.history.disks import records_on, rows_of_kind
+from kvgossip.node.history.reader import Version
+from kvgossip.sim.history.stored_records import records_on, rows_of_kind
 from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.disk_oracle import Durable, Ledger
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.ledger import Durable, Ledger
 
 
 class CleanupChecker(Checker):

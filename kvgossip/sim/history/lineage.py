@@ -4,14 +4,14 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from kvgossip.model.encoding import decode_entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.record import VersionId
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.kv import KvEntry
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.contract.results import Outcomes, Ticket, Written
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import Outcomes, Ticket, Written
 from kvgossip.node.replica import Replica
-from kvgossip.node.writing.changes import Write
+from kvgossip.node.write_path.operations import Write
 from kvgossip.sim.world.history import Operation, Outcome
 
 

@@ -10,7 +10,7 @@ _mutant = partial(Mutant, experiment=EXPERIMENT)
 HISTORY_MUTANTS: tuple[Mutant, ...] = (
     _mutant(
         "delete-not-recorded",
-        "node/client_changes.py",
+        "node/write_dispatch.py",
         "if recorded and write.key.startswith(recorded):",
         "if recorded and write.value and write.key.startswith(recorded):",
         "HistoryIsComplete",
@@ -31,7 +31,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "one-version-too-many-trimmed",
-        "node/history/cleanup.py",
+        "node/history/retention.py",
         "cleaning.kept_count >= cleaning.versions_max and",
         "cleaning.kept_count >= cleaning.versions_max - 1 and",
         "HistoryIsComplete",
@@ -52,14 +52,14 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "lost-delete-not-reported",
-        "node/history/reading.py",
+        "node/history/reader.py",
         "return State.REPLACED if loser.value is winner.value else State.LOST",
         "return State.REPLACED",
         "ConflictsAreExact",
     ),
     _mutant(
         "losing-write-never-expires",
-        "model/history/replaced.py",
+        "model/history/entry_versions.py",
         "return plain.dot != version.dot and (is_seen or (plain.stamp, plain.dot) > version)",
         "return False",
         "HistoryIsBounded",
@@ -73,7 +73,7 @@ HISTORY_MUTANTS: tuple[Mutant, ...] = (
     ),
     _mutant(
         "purge-not-applied-to-reads",
-        "node/history/reading.py",
+        "node/history/reader.py",
         "if record.written < self._purged_before:",
         "if False:",
         "PurgedValuesStayGone",

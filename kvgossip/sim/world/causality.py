@@ -7,14 +7,14 @@ exceptions: a delete without a context, which covers what its node held; a value
 that equals what replaced it. If the outcome of a write is unknown, both outcomes are allowed.
 """
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.mv import MvEntry
-from kvgossip.model.value import Value
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.history import History, Operation, Outcome
-from kvgossip.sim.world.ledger import Ledger
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.registers import Register
 
 EXPIRY_SLACK_MS = 6_000
 """How far a node's clock may differ from the others' without being corrected."""

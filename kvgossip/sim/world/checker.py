@@ -10,22 +10,22 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.frontier import Frontier
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.gc.horizon import Frontier
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import Sibling
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Event
-from kvgossip.node.contract.status import Copies
-from kvgossip.node.history.reading import Version
-from kvgossip.node.watches.watch import Target
+from kvgossip.node.history.reader import Version
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.status import Copies
+from kvgossip.node.watches.cursor import Target
 from kvgossip.sim.world.causality import Causality
+from kvgossip.sim.world.disk_oracle import Durable, Ledger
 from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import History, Operation
-from kvgossip.sim.world.ledger import Durable, Ledger
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.registers import Register
 from kvgossip.wire.messages import LogNote
 
 _PADDING = re.compile(r"\.{3,}")

@@ -7,7 +7,7 @@ break such ties the same way. If the rate changes, both clocks go on from where 
 
 from dataclasses import dataclass
 
-from kvgossip.node.contract.effects import Now
+from kvgossip.node.interface.effects import Now
 from kvgossip.sim.world.scheduler import MS
 
 EPOCH_MS = 1_700_000_000_000

@@ -9,29 +9,29 @@ from functools import partial
 from random import Random
 
 from kvgossip.errors import StoreError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_clock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.contract.effects import Commit, Done, Event, Notify, Now, Send, Visible
+from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send, Visible
 from kvgossip.node.replica import Replica
 from kvgossip.sim.world.checker import Checker, CopyState, NodeLook, NodeState, Violation
 from kvgossip.sim.world.clock import EPOCH_MS
 from kvgossip.sim.world.connections import Connections
+from kvgossip.sim.world.counter_operations import is_tallied
 from kvgossip.sim.world.disk import SimDisk
+from kvgossip.sim.world.disk_oracle import CLOCK_RECORD, REST_RECORD, Ledger, whole_clock
 from kvgossip.sim.world.disk_view import DiskView
 from kvgossip.sim.world.fault import Injected
 from kvgossip.sim.world.frames import read_frame
 from kvgossip.sim.world.history import History
-from kvgossip.sim.world.ledger import CLOCK_RECORD, REST_RECORD, Ledger, whole_clock
 from kvgossip.sim.world.network import SimNetwork
 from kvgossip.sim.world.node import Input, SimNode
-from kvgossip.sim.world.register import Register, as_register
+from kvgossip.sim.world.registers import Register, as_register
 from kvgossip.sim.world.requests import Requests
 from kvgossip.sim.world.scheduler import MS, SECOND, Scheduler
-from kvgossip.sim.world.tallies import is_tallied
 from kvgossip.sim.world.trace import Trace
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import RumorPush

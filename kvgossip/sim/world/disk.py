@@ -23,7 +23,7 @@ from random import Random
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.sim.world.fault import Fault, Injected
 from kvgossip.sim.world.scheduler import MS, Scheduler
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
 Report = Callable[[StoreError | None], None]

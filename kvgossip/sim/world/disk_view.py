@@ -4,16 +4,16 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK
-from kvgossip.model.dot import Dot
-from kvgossip.model.entry import Entry
 from kvgossip.model.ids import Key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.sim.world.register import Register
+from kvgossip.sim.world.registers import Register
 
 
 class DiskWrite(NamedTuple):
@@ -41,7 +41,7 @@ class DiskView:
     """Those of these rows that were removed here for good."""
     clock: NodeClock = field(default_factory=NodeClock)
     clock_rest: NodeClock = field(default_factory=NodeClock)
-    """What the record of the rest has (``node/writing/clock_record.py``)."""
+    """What the record of the rest has (``node/write_path/clock_record.py``)."""
     digests: set[tuple[Key, int]] = field(default_factory=set)
     """Of every row that was ever durable here."""
     row_digests: dict[Key, int] = field(default_factory=dict)

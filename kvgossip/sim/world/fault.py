@@ -54,7 +54,7 @@ class Fault(Enum):
     LEAVE = "leave"
     JOIN = "join"
     SIEGE = "siege"
-    """Faults around and within a connected core that last while it converges: see ``sim/faults/siege.py``."""
+    """Faults around and within a connected core that last while it converges: see ``sim/faults/partial_heal.py``."""
 
 
 Injected = Counter[Fault]

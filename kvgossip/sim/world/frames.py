@@ -2,13 +2,13 @@
 
 from dataclasses import dataclass
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_clock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import decode_clock
 from kvgossip.model.ids import Key
-from kvgossip.sim.world.ledger import Ledger
-from kvgossip.sim.world.register import Register
-from kvgossip.sim.world.tallies import is_tallied
+from kvgossip.sim.world.counter_operations import is_tallied
+from kvgossip.sim.world.disk_oracle import Ledger
+from kvgossip.sim.world.registers import Register
 from kvgossip.wire import messages as m
 from kvgossip.wire.codec import decode
 

@@ -12,15 +12,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused, Written
-from kvgossip.node.writing.changes import Condition
-from kvgossip.sim.world.register import Register
-from kvgossip.sim.world.tallies import TallyChange
+from kvgossip.node.interface.results import Refusal, Refused, Written
+from kvgossip.node.write_path.operations import Condition
+from kvgossip.sim.world.counter_operations import TallyChange
+from kvgossip.sim.world.registers import Register
 
 
 class Outcome(Enum):

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 from random import Random
 
 from kvgossip.config import Tuning
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address, StartNumber
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.contract.results import Ticket
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import Ticket
 from kvgossip.node.replica import NodeProfile, Replica
 from kvgossip.sim.world.clock import SimClock
 from kvgossip.sim.world.disk import SimDisk

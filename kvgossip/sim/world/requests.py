@@ -4,25 +4,25 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from kvgossip.model.cover import Cover
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import format_digest
-from kvgossip.model.dot import Dot
 from kvgossip.model.ids import Key
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Done, Now
-from kvgossip.node.contract.results import Left, Outcomes, Refused, Ticket, Unneeded, Written
-from kvgossip.node.contract.status import Checked, Copies
-from kvgossip.node.copies import Goal
-from kvgossip.node.reading.view import View, read_view
+from kvgossip.node.interface.effects import Done, Now
+from kvgossip.node.interface.results import Left, Outcomes, Refused, Ticket, Unneeded, Written
+from kvgossip.node.interface.status import Checked, Copies
+from kvgossip.node.read_path.view import View, read_view
 from kvgossip.node.replica import Replica
-from kvgossip.node.writing.changes import NO_CONDITION, Change, Condition, Write
-from kvgossip.node.writing.rows import RowError
+from kvgossip.node.replication.write_acks import Goal
+from kvgossip.node.write_path.committed_rows import RowError
+from kvgossip.node.write_path.operations import NO_CONDITION, Change, Condition, Write
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.connections import Feed, Note
+from kvgossip.sim.world.disk_oracle import Ledger
 from kvgossip.sim.world.history import History, Operation, Shown
-from kvgossip.sim.world.ledger import Ledger
 from kvgossip.sim.world.node import SimNode
-from kvgossip.sim.world.register import Register, as_register
+from kvgossip.sim.world.registers import Register, as_register
 from kvgossip.sim.world.scheduler import Scheduler
 
 OnAnswer = Callable[[Operation], None]

@@ -18,9 +18,9 @@ from threading import Lock
 
 from rocksdict import CompactOptions, Rdict
 
+from kvgossip.store.rocks.compaction_planner import Step, Tables
 from kvgossip.store.rocks.limits import MEMTABLE_BYTES_MAX, RESERVE_BYTES, free_bytes
-from kvgossip.store.rocks.records import Family
-from kvgossip.store.rocks.steps import Step, Tables
+from kvgossip.store.rocks.schema import Family
 
 COMPACTION_BYTES_MAX = 32 << 20
 """RocksDB adds no more tables to a compaction that reads this much."""

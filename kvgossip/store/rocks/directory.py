@@ -17,9 +17,9 @@ from rocksdict import Rdict
 from kvgossip.errors import DamagedError, StoreError
 from kvgossip.store.rocks.errors import explained
 from kvgossip.store.rocks.files import LIBRARY_RECORD, find_foreign, manifest_files
-from kvgossip.store.rocks.heads import has_wrong_heads
-from kvgossip.store.rocks.records import Family
-from kvgossip.store.rocks.swap import finish_swap, sync_directory
+from kvgossip.store.rocks.record_headers import has_wrong_heads
+from kvgossip.store.rocks.repair_swap import finish_swap, sync_directory
+from kvgossip.store.rocks.schema import Family
 
 _OPTIONS = "OPTIONS-"
 _OUR_OPTION = "atomic_flush=true"

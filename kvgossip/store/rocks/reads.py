@@ -25,10 +25,10 @@ from rocksdict import RdictIter
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Batch, HashRow, Mark, Row, TreePlace
+from kvgossip.store.interface import Batch, HashRow, Mark, Row, TreePlace
+from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.errors import unreadable
-from kvgossip.store.rocks.opening import Database
-from kvgossip.store.rocks.records import (
+from kvgossip.store.rocks.schema import (
     DIGEST_BYTES,
     HASH_BYTES,
     MARK,

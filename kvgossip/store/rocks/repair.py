@@ -24,13 +24,13 @@ from pathlib import Path
 
 from kvgossip.errors import CorruptRowError, DamagedError, StoreError
 from kvgossip.model.ids import Key
-from kvgossip.store.rocks.bulk import BulkWriter
+from kvgossip.store.rocks.bulk_writer import BulkWriter
+from kvgossip.store.rocks.database import Database, open_database, open_past_damage
 from kvgossip.store.rocks.directory import holds_database
 from kvgossip.store.rocks.errors import explained
 from kvgossip.store.rocks.files import LOST_LOG
-from kvgossip.store.rocks.opening import Database, open_database, open_past_damage
-from kvgossip.store.rocks.records import DUES_END, FORMAT_NAME, HASH_BYTES, TREE_PREFIX, Family
-from kvgossip.store.rocks.swap import begin_copy, finish_swap, mark_complete
+from kvgossip.store.rocks.repair_swap import begin_copy, finish_swap, mark_complete
+from kvgossip.store.rocks.schema import DUES_END, FORMAT_NAME, HASH_BYTES, TREE_PREFIX, Family
 
 STEP_ROWS = 256
 LOST_NAMED_MAX = 1_000

@@ -9,19 +9,19 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvgossip.errors import StoreError
-from kvgossip.store.backup_file import SavedRow
-from kvgossip.store.rocks.bulk import BulkWriter
+from kvgossip.store.backup_format import SavedRow
+from kvgossip.store.rocks.bulk_writer import BulkWriter
+from kvgossip.store.rocks.database import Database, open_database
 from kvgossip.store.rocks.directory import check_directory
 from kvgossip.store.rocks.errors import explained
 from kvgossip.store.rocks.files import RESTORING, own_files
-from kvgossip.store.rocks.opening import Database, open_database
-from kvgossip.store.rocks.records import (
+from kvgossip.store.rocks.repair_swap import sync_directory
+from kvgossip.store.rocks.schema import (
     FORMAT_NAME,
     Family,
     format_after,
     meta_name,
 )
-from kvgossip.store.rocks.swap import sync_directory
 
 
 def restore_directory(path: Path, rows: Iterable[Sequence[SavedRow]], records: Mapping[str, bytes]) -> None:

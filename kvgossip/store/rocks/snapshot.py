@@ -13,11 +13,11 @@ from rocksdict import RdictIter
 
 from kvgossip.errors import StoreError
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Row
+from kvgossip.store.interface import Row
 from kvgossip.store.rocks import reads as rocks_reads
-from kvgossip.store.rocks.opening import Database
+from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.reads import Scannable
-from kvgossip.store.rocks.records import Family, meta_name
+from kvgossip.store.rocks.schema import Family, meta_name
 
 
 class FixedRows:

@@ -35,10 +35,10 @@ from rocksdict import WriteBatch
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.model.digest import entry_digest, key_hash
-from kvgossip.model.due import due_of
-from kvgossip.model.encoding import decode_entry, peek_stamp
+from kvgossip.model.encoding.entries import decode_entry, peek_stamp
+from kvgossip.model.gc.deadline import due_of
 from kvgossip.model.ids import Key
-from kvgossip.store.base import (
+from kvgossip.store.interface import (
     HASH_MAX,
     Batch,
     HashRow,
@@ -48,17 +48,18 @@ from kvgossip.store.base import (
     TreePlace,
     count_new_tombstones,
 )
-from kvgossip.store.leaves import HEADER
-from kvgossip.store.merkle import Fingerprint, MerkleTree
+from kvgossip.store.merkle_leaves import HEADER
+from kvgossip.store.merkle_tree import Fingerprint, MerkleTree
 from kvgossip.store.rocks import reads as rocks_reads
+from kvgossip.store.rocks.compaction_policy import Garbage, measure_replaced
+from kvgossip.store.rocks.database import CACHE_BYTES, Database, open_database, open_for_reading
 from kvgossip.store.rocks.directory import check_writable
-from kvgossip.store.rocks.dues import FirstDues
+from kvgossip.store.rocks.disk_space import Space
 from kvgossip.store.rocks.errors import is_lasting, is_no_space
 from kvgossip.store.rocks.files import RESTORING, used_bytes
-from kvgossip.store.rocks.garbage import Garbage, measure_replaced
-from kvgossip.store.rocks.opening import CACHE_BYTES, Database, open_database, open_for_reading
+from kvgossip.store.rocks.gc_index import FirstDues
 from kvgossip.store.rocks.reads import PinnedView, View
-from kvgossip.store.rocks.records import (
+from kvgossip.store.rocks.schema import (
     FORMAT_NAME,
     FORMATS,
     GARBAGE_NAME,
@@ -76,7 +77,6 @@ from kvgossip.store.rocks.records import (
     meta_name,
 )
 from kvgossip.store.rocks.snapshot import FixedRows, RocksSnapshot
-from kvgossip.store.rocks.space import Space
 
 STALL_MS_MAX = 10_000
 """A batch that RocksDB does not accept within this time is refused."""

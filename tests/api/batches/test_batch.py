@@ -13,13 +13,13 @@ from typing import cast
 import pytest
 from msgspec import UNSET
 
-from kvgossip.api.batches import batch
-from kvgossip.api.batches.batch_line import UNREADABLE, read_operation
+from kvgossip.api.batches import handler as batch
+from kvgossip.api.batches.line_parser import UNREADABLE, read_operation
 from kvgossip.api.batches.operation import Put
-from kvgossip.api.http import lines
+from kvgossip.api.http import body_lines as lines
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key
-from kvgossip.node.writing.changes import Write
+from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.engine import Reply
 from kvgossip.service import pipeline
 from tests.api.served import Answer, Served, memory_node, read_to_end, serving

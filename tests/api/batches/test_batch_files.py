@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import pytest
 
-from kvgossip.api.batches import batch
+from kvgossip.api.batches import handler as batch
 from tests.api.served import Served
 
 PUT = b'{"op": "put", "key": "files/a", "value": "1"}'

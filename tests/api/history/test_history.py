@@ -10,7 +10,7 @@ import pytest
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.history.policy import Policies
 from kvgossip.service.history import policies, revert
-from kvgossip.service.history.times import format_time, parse_time_ms
+from kvgossip.service.history.parsing import format_time, parse_time_ms
 from tests.api.operators.test_members import QUICK, joined, until
 from tests.api.served import memory_node, serving
 from tests.api.trusting_guard import ask, trusting_node
@@ -294,7 +294,9 @@ def test_a_revert_first_fetches_what_a_reachable_member_has(monkeypatch):
     with serving(memory_node("n1", tuning=QUICK)) as one, joined(one) as two:
         one.put("/v1/history/kv?prefix=&keep=1h", b"")
         until(lambda: two.node.replica.history_policies.prefixes != Policies().prefixes)
-        monkeypatch.setattr("kvgossip.node.spreading.Spreading.handle_written", lambda *_: None)
+        monkeypatch.setattr(
+            "kvgossip.node.replication.disseminator.Spreading.handle_written", lambda *_: None
+        )
         two.put("/v1/kv/a", b"1")
         to = mark(two)
         two.call("DELETE", "/v1/kv/a")

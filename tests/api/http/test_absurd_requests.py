@@ -7,10 +7,10 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.api.port.reader import Reader
+from kvgossip.api.fast_path import ShortPath
+from kvgossip.api.http_server.request_reader import Reader
 from kvgossip.api.routes.route import Route
 from kvgossip.api.routes.table import TABLE
-from kvgossip.api.short_path import ShortPath
 from tests.api.served import TIMEOUT_S, Served, memory_node, serving
 from tests.security.accounts import token, write_accounts
 

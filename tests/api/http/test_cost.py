@@ -15,8 +15,8 @@ from types import FrameType
 import pytest
 
 from kvgossip.api.connections import Connections
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.value import Value
 from tests.api.served import memory_node
 from tests.api.two_paths import Wire
 from tests.security.accounts import basic, password, token, write_accounts

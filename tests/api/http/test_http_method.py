@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.api.http.problem import ProblemError
-from kvgossip.api.port.head_parser import HeadParser
+from kvgossip.api.http_server.head_parser import HeadParser
 from tests.api.served import Served
 
 

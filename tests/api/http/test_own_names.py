@@ -7,7 +7,7 @@ from socket import gethostname
 
 import pytest
 
-from kvgossip.api.http.own_names import OwnNames
+from kvgossip.api.http.allowed_hosts import OwnNames
 from tests.api.served import Served, memory_node, serving
 from tests.api.trusting_guard import ask, trusting_node
 

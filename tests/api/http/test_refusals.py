@@ -5,11 +5,11 @@ from collections.abc import Iterator
 import pytest
 
 from kvgossip.errors import CorruptRowError
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused
+from kvgossip.node.interface.results import Refusal, Refused
 from kvgossip.runtime.engine import Reply
 from kvgossip.store.memory import MemoryStore
 from tests.api.served import Served, memory_node, serving

@@ -13,22 +13,22 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from kvgossip.api.connections import Connections
+from kvgossip.api.fast_path import READ_TOGETHER_MAX
 from kvgossip.api.http import keep_alive
-from kvgossip.api.http.answer import Answer
+from kvgossip.api.http.response import Answer
+from kvgossip.api.http_server import connection
+from kvgossip.api.http_server.states import State
 from kvgossip.api.keys import kv
 from kvgossip.api.keys.siblings import WHOLE_BYTES_MAX
-from kvgossip.api.port import connection
-from kvgossip.api.port.states import State
-from kvgossip.api.short_path import READ_TOGETHER_MAX
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
-from kvgossip.model.entry import Entry
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
-from kvgossip.model.value import Value
-from kvgossip.node.writing.rows import RowError
-from kvgossip.runtime.listening.listener import SHUTDOWN_TIMEOUT_S
+from kvgossip.node.write_path.committed_rows import RowError
+from kvgossip.runtime.listeners.listener import SHUTDOWN_TIMEOUT_S
 from kvgossip.runtime.node import Node
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from tests.api.served import TIMEOUT_S, Served, memory_node, read_to_end, serving
 from tests.api.two_paths import DATE, QUIET_TURNS, Wire, compare

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import pytest
 from multidict import CIMultiDict
 
-from kvgossip.api.http import web_pages
+from kvgossip.api.http import cors as web_pages
+from kvgossip.api.http.cors import check_page, page_headers
 from kvgossip.api.http.problem import ProblemError
-from kvgossip.api.http.web_pages import check_page, page_headers
-from kvgossip.api.routes.openapi_parts import HEADERS
+from kvgossip.api.routes.openapi_components import HEADERS
 from kvgossip.api.routes.table import METHODS
 from kvgossip.runtime.addresses.origin import Origin
 from tests.api.served import TIMEOUT_S, Served, memory_node, serving

@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from kvgossip.node.contract.effects import Now
-from kvgossip.service.changes import TTL_S_MAX
+from kvgossip.node.interface.effects import Now
+from kvgossip.service.validation import TTL_S_MAX
 from tests.api.served import Served
 
 

@@ -7,7 +7,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from kvgossip.node.reading import scan
+from kvgossip.node.read_path import scan
 from kvgossip.service import ranges
 from tests.api.served import Served, memory_node, serving
 

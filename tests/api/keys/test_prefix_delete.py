@@ -9,11 +9,11 @@ from typing import cast
 
 import pytest
 
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused
-from kvgossip.node.reading import range_delete, scan
-from kvgossip.node.writing.changes import Write
+from kvgossip.node.interface.results import Refusal, Refused
+from kvgossip.node.read_path import range_delete, scan
+from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.engine import Reply
 from tests.api.operators.test_members import QUICK, joined, until
 from tests.api.served import Served, memory_node, serving

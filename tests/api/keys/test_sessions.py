@@ -9,10 +9,10 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 import pytest
 
-from kvgossip.model.dot import parse_dot
-from kvgossip.model.frontier import FIRST
-from kvgossip.model.tokens.session import decode_session
-from kvgossip.node.forgetting import retirement
+from kvgossip.model.causality.dot import parse_dot
+from kvgossip.model.gc.horizon import FIRST
+from kvgossip.model.tokens.session_token import decode_session
+from kvgossip.node.gc import coordinator as retirement
 from tests.api.served import memory_node, serving
 from tests.faults.calls import until
 

@@ -9,11 +9,11 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.model.clock import NodeClock
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Kind, ReplicaId, make_key
-from kvgossip.model.tokens.seen import Seen, encode_token
-from kvgossip.node.watches.watch import Target
-from kvgossip.runtime import key_feed
+from kvgossip.model.tokens.watch_token import Seen, encode_token
+from kvgossip.node.watches.cursor import Target
+from kvgossip.runtime import watch_feed as key_feed
 from tests.api.served import TIMEOUT_S, Served, memory_node, serving
 from tests.faults.calls import until
 

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.api.operators import backup
-from kvgossip.api.port import connection
-from kvgossip.api.stream import Stream
+from kvgossip.api.admin import backup
+from kvgossip.api.http_server import connection
+from kvgossip.api.streaming_response import Stream
 from kvgossip.errors import BackupError
-from kvgossip.model.clock import NodeClock
-from kvgossip.node.writing.clock_record import read_clock
-from kvgossip.store.backup_file import BackupReader
-from kvgossip.store.rocks import space as rocks_space
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.node.write_path.clock_record import read_clock
+from kvgossip.store.backup_format import BackupReader
+from kvgossip.store.rocks import disk_space as rocks_space
 from tests.api.served import TIMEOUT_S, Served, disk_node, memory_node, read_to_end, serving
 
 VALUE = b"x" * 500_000

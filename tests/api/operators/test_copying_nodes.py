@@ -12,7 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.node.members.catching_up import CatchingUp
+from kvgossip.node.lifecycle.bootstrap import CatchingUp
 from tests.api.operators.test_backup import until
 from tests.api.served import Served, disk_node, memory_node, serving
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.api.operators.lag import lag_json
+from kvgossip.api.admin.lag import lag_json
 from kvgossip.cli.cluster.lag import describe_lag
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.node.contract.status import Lag, LagReason
+from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.replica import Replica
 from tests.api.operators.test_backup import until
 from tests.api.operators.test_copying_nodes import Captured, copying, run

@@ -11,14 +11,14 @@ from typing import cast
 
 import pytest
 
-from kvgossip.api.operators import member_events
+from kvgossip.api.admin import member_events
 from kvgossip.config import FEATURES, Tuning
-from kvgossip.node.contract.effects import MemberEvent
-from kvgossip.node.convergence import ConvergenceChecks
-from kvgossip.node.vital_signs import Vitals
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.node.replication.convergence_check import ConvergenceChecks
 from kvgossip.runtime import member_feed
-from kvgossip.runtime.measuring.vitals import VitalsMeter
 from kvgossip.runtime.member_feed import MemberEventKind
+from kvgossip.runtime.telemetry.resource_usage import VitalsMeter
 from tests.api.served import TIMEOUT_S, Served, memory_node, serving
 
 QUICK = Tuning(probe_interval_ms=200, probe_timeout_ms=80, seed_interval_ms=300, vitals_interval_ms=100)

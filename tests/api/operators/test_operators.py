@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvgossip.api.operators import faults
+from kvgossip.api.admin import faults
 from tests.api.served import Answer, Served, memory_node, serving
 
 PEER = "127.0.0.1:9"
@@ -146,8 +146,8 @@ def test_the_laboratory_is_told_how_writes_came() -> None:
 
 def test_faults_report_when_their_rules_last_changed(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = {"s": 0}
-    monkeypatch.setattr("kvgossip.runtime.links.faults.monotonic", lambda: clock["s"])
-    monkeypatch.setattr("kvgossip.runtime.links.faults.time", lambda: 1_000 + clock["s"])
+    monkeypatch.setattr("kvgossip.runtime.transport.fault_injection.monotonic", lambda: clock["s"])
+    monkeypatch.setattr("kvgossip.runtime.transport.fault_injection.time", lambda: 1_000 + clock["s"])
     rules = b'{"drop_to": ["127.0.0.1:1"], "for_s": 60}'
     with serving(memory_node(allow_faults=True)) as served:
         for now_s, method, changed_at_ms in (
@@ -170,7 +170,7 @@ def test_a_cut_can_heal_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
         assert cut["drop_to"] == ["127.0.0.1:1"]
         assert 59 < cut["heals_in_s"] <= 60
         later = time.monotonic() + 60
-        monkeypatch.setattr("kvgossip.runtime.links.faults.monotonic", lambda: later)
+        monkeypatch.setattr("kvgossip.runtime.transport.fault_injection.monotonic", lambda: later)
         healed = served.get("/v1/faults").json()
         assert (healed["drop_to"], healed["heals_in_s"]) == ([], None)
         for wrong in (b'{"for_s": 0}', b'{"for_s": true}', b'{"for_s": 1e9}'):

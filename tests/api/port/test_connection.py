@@ -11,13 +11,13 @@ from typing import ClassVar
 import pytest
 
 from kvgossip.api.connections import Connections
-from kvgossip.api.http.content import UNREAD_BYTES_MAX, Content
-from kvgossip.api.port import connection
-from kvgossip.api.port.connection import HEAD_TIMEOUT_S, WAITING_BYTES_MAX
-from kvgossip.api.port.head_parser import HEAD_BYTES_MAX, TARGET_BYTES_MAX
-from kvgossip.api.port.states import NEXT, State
+from kvgossip.api.http.body_stream import UNREAD_BYTES_MAX, Content
+from kvgossip.api.http_server import connection
+from kvgossip.api.http_server.connection import HEAD_TIMEOUT_S, WAITING_BYTES_MAX
+from kvgossip.api.http_server.head_parser import HEAD_BYTES_MAX, TARGET_BYTES_MAX
+from kvgossip.api.http_server.states import NEXT, State
 from kvgossip.config import VALUE_BYTES_MAX
-from kvgossip.runtime.links.websocket import BACKLOG
+from kvgossip.runtime.transport.websocket import BACKLOG
 from tests.api.served import TIMEOUT_S, Served, memory_node, serving
 from tests.api.two_paths import QUIET_TURNS, Wire
 

@@ -4,8 +4,8 @@ import pytest
 
 from kvgossip.api.http.head import HTTP_1_1, Head, PlainHead, Version
 from kvgossip.api.http.problem import ProblemError
-from kvgossip.api.port.heads import read_head
-from kvgossip.node.writing.changes import Condition
+from kvgossip.api.http_server.header_validation import read_head
+from kvgossip.node.write_path.operations import Condition
 
 
 def head_of(*lines: str, version: Version = HTTP_1_1, method: str = "GET") -> Head:

@@ -11,11 +11,11 @@ import pytest
 
 from kvgossip.api import connections
 from kvgossip.api.http import keep_alive
-from kvgossip.api.port import connection
-from kvgossip.api.port.connection import Connection
+from kvgossip.api.http_server import connection
+from kvgossip.api.http_server.connection import Connection
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
-from kvgossip.runtime.listening.listener import SHUTDOWN_TIMEOUT_S
-from kvgossip.runtime.loop import _loop_factory
+from kvgossip.runtime.event_loop import _loop_factory
+from kvgossip.runtime.listeners.listener import SHUTDOWN_TIMEOUT_S
 from tests.api.served import TIMEOUT_S, Served, memory_node, read_to_end, serving
 
 GET = b"GET /v1/kv/missing HTTP/1.1\r\nHost: n\r\n\r\n"

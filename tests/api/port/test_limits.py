@@ -6,7 +6,7 @@ import time
 import pytest
 
 from kvgossip.api.http.body import BODY_TIMEOUT_S
-from kvgossip.api.port import connection, head_parser
+from kvgossip.api.http_server import connection, head_parser
 from tests.api.served import Served, memory_node, read_to_end, serving
 
 

@@ -10,10 +10,15 @@ import pytest
 
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.request import Request
-from kvgossip.api.port.chunks import BESIDES_BYTES_MAX
-from kvgossip.api.port.head_parser import HEAD_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, TARGET_BYTES_MAX
-from kvgossip.api.port.heads import HEADS_KEPT_MAX, Heads
-from kvgossip.api.port.reader import Reader
+from kvgossip.api.http_server.chunked_body import BESIDES_BYTES_MAX
+from kvgossip.api.http_server.head_parser import (
+    HEAD_BYTES_MAX,
+    HEADER_BYTES_MAX,
+    HEADERS_MAX,
+    TARGET_BYTES_MAX,
+)
+from kvgossip.api.http_server.header_validation import HEADS_KEPT_MAX, Heads
+from kvgossip.api.http_server.request_reader import Reader
 
 HIDDEN = b"GET /hidden HTTP/1.1\r\nHost: n\r\n\r\n"
 LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from kvgossip.api.port import connection
+from kvgossip.api.http_server import connection
 from kvgossip.config import VALUE_BYTES_MAX, Tuning
-from kvgossip.runtime.links.tcp import Progress
-from kvgossip.runtime.listening import closing as closing_module
-from kvgossip.runtime.listening.closing import Closing
-from kvgossip.security import port_tls
+from kvgossip.runtime.listeners import lingering_close as closing_module
+from kvgossip.runtime.listeners.lingering_close import Closing
+from kvgossip.runtime.transport.tcp import Progress
+from kvgossip.security.tls import contexts as port_tls
 from tests.api.served import TIMEOUT_S, Served, memory_node, read_to_end, serving
 from tests.api.two_paths import Wire
 from tests.runtime.peers import until

@@ -19,8 +19,8 @@ import pytest
 import trustme
 
 from kvgossip.cli.bench import experiment, faults, tasks
+from kvgossip.cli.bench.existing_cluster import choose_side
 from kvgossip.cli.bench.node_client import NodeClient
-from kvgossip.cli.bench.running_nodes import choose_side
 from kvgossip.cli.bench.workload import Operation
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode

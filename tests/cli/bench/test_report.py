@@ -10,10 +10,10 @@ import pytest
 
 from kvgossip.cli.bench import host_load
 from kvgossip.cli.bench.experiment import Outcome, Plan
-from kvgossip.cli.bench.figures import Result
 from kvgossip.cli.bench.host_load import HostLoad, HostLoadMeter
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.report import report_lines
+from kvgossip.cli.bench.result import Result
 from kvgossip.cli.bench.workload import Workload, json_record
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode

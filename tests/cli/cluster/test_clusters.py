@@ -11,7 +11,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.rocks import directory as rocks_directory
@@ -87,7 +87,7 @@ def test_a_directory_that_may_not_be_read_is_named(
 
 
 def test_another_name_does_not_hide_lost_rows_from_the_next_start(tmp_path: Path) -> None:
-    """The node must write under a new id then (``node/writing/writer.py``)."""
+    """The node must write under a new id then (``node/write_path/writer_id.py``)."""
     data = tmp_path / "data"
     with command("serve", "--listen", ANY, "--peer-listen", ANY, "--data-dir", data) as process:
         url_of(process)

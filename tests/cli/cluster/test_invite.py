@@ -17,12 +17,12 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.cluster.invite import _span
-from kvgossip.cli.demo.local_cluster import free_addresses
-from kvgossip.cli.host.invited_start import _read_text, line_from_now_on
+from kvgossip.cli.host.accept_invitation import _read_text, line_from_now_on
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.runtime.invitations import invited
-from kvgossip.runtime.invitations.invitation_folder import InvitationFolder
+from kvgossip.runtime.invitations import client as invited
+from kvgossip.runtime.invitations.store import InvitationFolder
 from kvgossip.security.invitation import InvitationError
 from tests.cli.processes import ROOT, TIMEOUT_S, command, end, read_until
 from tests.security.certificates import write_authority, write_certificate

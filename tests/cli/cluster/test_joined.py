@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.cli.cluster.joined import why_alone
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from tests.api.operators.test_members import QUICK, until
 from tests.api.served import memory_node, serving

@@ -7,7 +7,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from tests.cli.host.test_serve import ANYWHERE
 from tests.cli.processes import command, read_until
 from tests.faults.calls import Load, check_kept, converged, members, until

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from tests.api.served import memory_node, serving
 from tests.cli.processes import TIMEOUT_S, command, end, read_until

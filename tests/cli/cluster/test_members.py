@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
-from kvgossip.cli.cluster import member_cells as cells
-from kvgossip.cli.cluster.member_cells import health, short_health, short_heard
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.cluster import member_format as cells
+from kvgossip.cli.cluster.member_format import health, short_health, short_heard
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning

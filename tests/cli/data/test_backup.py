@@ -18,21 +18,21 @@ from urllib.parse import quote
 import pytest
 
 from kvgossip.api.routes import table
+from kvgossip.cli.client.batches import Operation, perform
 from kvgossip.cli.client.client import Client
-from kvgossip.cli.client.operations import Operation, perform
-from kvgossip.cli.data import changes
+from kvgossip.cli.data import key_writer as changes
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import SIBLINGS_MAX
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.store.backup_file import BackupReader
+from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.rocks.store import RocksStore
 from tests.api.operators.test_backup import until
 from tests.api.served import Served, disk_node, memory_node, serving

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvgossip.cli.data import comparing
+from kvgossip.cli.data import diff_engine as comparing
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.served import Served, memory_node, serving

@@ -9,7 +9,7 @@ from subprocess import Popen
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.cluster.test_clusters import ANY, ask, members, put

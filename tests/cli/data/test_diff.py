@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.cli.data import comparing
+from kvgossip.cli.data import diff_engine as comparing
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Kind
@@ -84,7 +84,7 @@ def test_two_names_never_look_the_same(served: Served, other: Served, capsys: Ca
 def test_nodes_with_the_same_entries_need_no_values(
     served: Served, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from kvgossip.cli.data import compared_sides
+    from kvgossip.cli.data import diff_sources as compared_sides
 
     fill(served)
     monkeypatch.delattr(compared_sides, "read_present")

@@ -14,10 +14,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.cli.data import importing
-from kvgossip.cli.data.changes import Wanted
+from kvgossip.cli.data import import_file as importing
+from kvgossip.cli.data.export_format import read_values
 from kvgossip.cli.data.export_keys import WRITE_BYTES
-from kvgossip.cli.data.value_lines import read_values
+from kvgossip.cli.data.key_writer import Wanted
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import VALUE_BYTES_MAX
@@ -408,7 +408,8 @@ def test_who_forgets_the_file_is_told_that_a_command_waits(served: Served, comma
 def test_an_import_that_stops_says_what_it_did(
     served: Served, take: Import, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from kvgossip.cli.data import changes, importing
+    from kvgossip.cli.data import import_file as importing
+    from kvgossip.cli.data import key_writer as changes
     from kvgossip.cli.terminal.exit_code import CommandError
 
     def fail_later(url: str, keys: list[bytes]) -> object:

@@ -11,7 +11,7 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvgossip.cli.data.brought.yaml_file import read_yaml
+from kvgossip.cli.data.formats.yaml_file import read_yaml
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.api.served import Served
 from tests.cli.data.test_brought import Captured, Take, held, served, take  # noqa: F401

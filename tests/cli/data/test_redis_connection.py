@@ -9,7 +9,7 @@ from threading import Thread
 
 import pytest
 
-from kvgossip.cli.data.redis_import import importing
+from kvgossip.cli.data.redis_import import importer as importing
 from kvgossip.cli.data.redis_import.url import parse_redis_url
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode

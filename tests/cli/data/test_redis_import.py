@@ -8,14 +8,14 @@ from urllib.parse import quote
 import pytest
 import redis
 
-from kvgossip.cli.data import changes
+from kvgossip.cli.data import key_writer as changes
 from kvgossip.cli.data.redis_import import progress, reader, writer
 from kvgossip.cli.data.redis_import.connection import RedisConnection
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.output import bytes_in
 from kvgossip.config import VALUE_BYTES_MAX
-from kvgossip.model.value import DEFAULT_CONTENT_TYPE
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.service.keyspace.binary_names import escape_name
 from tests.api.served import Served, memory_node, serving
 from tests.cli.data.redis_server import running_redis

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 import trustme
 
+from kvgossip.cli.local_node import node_of
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.this_machine import node_of
-from kvgossip.client.nodes.access import Access
+from kvgossip.client.nodes.credentials import Access
 from kvgossip.client.nodes.node_url import parse_urls
-from kvgossip.runtime.measuring.log import Log
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
+from kvgossip.runtime.telemetry.log import Log
 from tests.api.served import Served, serving
 from tests.cli.test_several_nodes import problem, said, server
 

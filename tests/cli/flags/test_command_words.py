@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvgossip.cli.flags.command_words import ALIASES, arranged, choices_of
+from kvgossip.cli.flags.parser import ALIASES, arranged, choices_of
 from kvgossip.cli.flags.suggestions import COMBINATIONS, EXPLANATIONS, OTHER_NAMES
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode

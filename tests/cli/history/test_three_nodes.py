@@ -9,10 +9,10 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.client.client import Client as CommandClient
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
-from kvgossip.client.asking.targets import FLAG
+from kvgossip.client.http.urls import FLAG
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_history import cells
 from tests.client.moments import moment

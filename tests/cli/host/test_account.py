@@ -13,9 +13,9 @@ import pytest
 from kvgossip.cli.host.account_file import change_file
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.security.accounts_edit import with_account
-from kvgossip.security.accounts_file import Listed, read_accounts
-from kvgossip.security.proof import PasswordHash, token_hash
+from kvgossip.security.auth.accounts_edit import with_account
+from kvgossip.security.auth.accounts_file import Listed, read_accounts
+from kvgossip.security.auth.password_hash import PasswordHash, token_hash
 from tests.cli.processes import command
 from tests.cli.terminal import conversation
 from tests.security.accounts import password, token, write_accounts

@@ -10,8 +10,8 @@ from cryptography import x509
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.security import make_certificates
-from kvgossip.security.make_certificates import names_in
+from kvgossip.security.tls import certificate_authority as make_certificates
+from kvgossip.security.tls.certificate_authority import names_in
 
 Captured = pytest.CaptureFixture[str]
 

@@ -9,12 +9,12 @@ import pytest
 
 from kvgossip.api.routes import table
 from kvgossip.cli.client.client import Client
-from kvgossip.cli.demo.local_cluster import LocalCluster
 from kvgossip.cli.host import compact
+from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.errors import StoreError
-from kvgossip.runtime.compactor import Compactor
+from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.store.rocks.files import used_bytes
 from tests.api.served import Served
 from tests.cli.host.test_serve import ANYWHERE, url_of

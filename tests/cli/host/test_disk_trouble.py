@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import Client, Load, check_kept, converged, members, status, until

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.store.rocks.records import Family
+from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rocks.test_repair import KEYS, SEED, fill, flip_bit
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.store.rocks.priority import NICE_INCREMENT

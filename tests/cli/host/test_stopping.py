@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, free_addresses
+from kvgossip.cli.local_cluster import LocalCluster, free_addresses
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.host.test_serve import ANYWHERE, url_of
@@ -93,7 +93,7 @@ def test_a_closed_terminal_is_an_orderly_stop_unless_nohup_was_used() -> None:
 def test_what_hangs_is_ended_by_force(hang: str, code: int) -> None:
     program = f"""
 import ctypes, time
-from kvgossip.cli.host.stopping import Stopping
+from kvgossip.cli.host.shutdown import Stopping
 stopping = Stopping(limit_s=0.5, last_resort_s=1.5)
 stopping.report_hang = lambda: print("it hangs", flush=True)
 stopping.limit()
@@ -107,7 +107,7 @@ stopping.limit()
 def test_a_signal_is_heard_while_the_event_loop_is_held() -> None:
     program = """
 import time
-from kvgossip.cli.host.stopping import Stopping
+from kvgossip.cli.host.shutdown import Stopping
 stopping = Stopping(limit_s=0.5)
 stopping.start(lambda: print("asked", flush=True))
 print("ready", flush=True)

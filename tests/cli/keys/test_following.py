@@ -15,10 +15,10 @@ import pytest
 
 from kvgossip.cli.client.client import Client
 from kvgossip.cli.flags.nodes import Nodes
-from kvgossip.cli.keys import following
-from kvgossip.cli.keys.following import follow
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.client.following import reconnecting
+from kvgossip.cli.watch import event_stream as following
+from kvgossip.cli.watch.event_stream import follow
+from kvgossip.client.following import reconnect_policy as reconnecting
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
 Captured = pytest.CaptureFixture[str]

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.cli.keys import held
-from kvgossip.cli.keys.held import Held
+from kvgossip.cli.watch import pending_changes as held
+from kvgossip.cli.watch.pending_changes import Held
 
 
 @pytest.fixture

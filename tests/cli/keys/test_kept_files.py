@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.cli.keys import kept_files
-from kvgossip.cli.keys.kept_files import LIST, KeptFiles, file_name
 from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.cli.watch import file_sync as kept_files
+from kvgossip.cli.watch.file_sync import LIST, KeptFiles, file_name
 
 SOURCE = "kv keys that begin with 'a/'"
 

@@ -10,9 +10,9 @@ from subprocess import Popen
 
 import pytest
 
-from kvgossip.cli.keys.environment import EnvironmentBuilder
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.watch.environment import EnvironmentBuilder
 from tests.api.served import Served
 from tests.cli.processes import command, end, read_until
 from tests.cli.terminal import on_terminal

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 from tests.faults.calls import until

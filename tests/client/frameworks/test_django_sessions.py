@@ -178,7 +178,7 @@ def test_a_login_survives_the_loss_of_the_record_that_it_has_just_created(store)
 
 
 def test_a_cookie_whose_token_stalled_the_read_is_replaced(cookie, monkeypatch):
-    monkeypatch.setattr("kvgossip.client.visitor.STALLED_READ_S", 0)
+    monkeypatch.setattr("kvgossip.client.web_session.STALLED_READ_S", 0)
     session = SessionStore(cookie)
     assert session["user"] == "ada"
     assert session.modified

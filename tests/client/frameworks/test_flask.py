@@ -258,7 +258,7 @@ def test_a_save_works_behind_a_proxy_that_weakens_etags(store, proxy):
 
 def test_a_cookie_whose_token_stalled_the_read_is_replaced(site, monkeypatch):
     site.login()
-    monkeypatch.setattr("kvgossip.client.visitor.STALLED_READ_S", 0)
+    monkeypatch.setattr("kvgossip.client.web_session.STALLED_READ_S", 0)
     assert "Set-Cookie" in site.request(dict).headers
 
 
@@ -297,7 +297,7 @@ STEPS = [
     ids=lambda config: ",".join(config),
 )
 def test_headers_are_those_of_flasks_own_interface(store, config, monkeypatch):
-    monkeypatch.setattr("kvgossip.client.visitor.STALLED_READ_S", float("inf"))
+    monkeypatch.setattr("kvgossip.client.web_session.STALLED_READ_S", float("inf"))
 
     def transcript(interface):
         site = Site(interface, SECRET_KEY="secret", **config)

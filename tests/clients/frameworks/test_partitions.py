@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.django.cache import Cache
 from kvgossip.django.sessions import SessionStore
 from kvgossip.flask import Sessions

@@ -9,7 +9,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from kvgossip.cli.demo.lab import TUNING
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from tests.clients.browser import TIMEOUT_S
 from tests.clients.lab import TOUR, press
 from tests.clients.tab import Tab, open_tab

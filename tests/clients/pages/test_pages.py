@@ -8,9 +8,9 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster
+from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.node.replica import Replica
-from kvgossip.service import browsing
+from kvgossip.service import key_browser as browsing
 from tests.api.operators.test_lag import BEHIND, STALLED, UNKNOWN
 from tests.api.served import Served, memory_node, serving
 from tests.clients.tab import Tab, open_tab

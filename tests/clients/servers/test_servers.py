@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip import Client
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from tests.api.served import memory_node, serving
 from tests.clients.environments import build_environment
 from tests.faults.calls import until

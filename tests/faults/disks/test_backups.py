@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, call, converged, get, put, put_mv, siblings, status, until
 from tests.faults.conftest import MakeCluster
 

@@ -23,7 +23,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import ClusterError, NodeProcess
+from kvgossip.cli.local_cluster import ClusterError, NodeProcess
 from tests.cli.processes import TIMEOUT_S, command
 from tests.faults.calls import call, converged, status, until
 from tests.faults.conftest import MakeCluster

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import ClusterError, NodeProcess
+from kvgossip.cli.local_cluster import ClusterError, NodeProcess
 from tests.faults.calls import Load, check_kept, status
 from tests.faults.conftest import MakeCluster
 from tests.faults.strace import injected, need_strace

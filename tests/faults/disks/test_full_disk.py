@@ -13,11 +13,11 @@ from socket import create_server
 import pytest
 from rocksdict import Rdict
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
-from kvgossip.store.rocks.space import VALUES_BYTES_MIN
 from tests.cli.processes import TIMEOUT_S, command
 from tests.faults.calls import (
     ACKNOWLEDGED,

@@ -10,9 +10,9 @@ from threading import Event, Thread
 import pytest
 
 from kvgossip.errors import StoreFullError
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
+from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import RESERVE_BYTES, free_bytes
-from kvgossip.store.rocks.space import VALUES_BYTES_MIN
 from kvgossip.store.rocks.store import SHORT_PARTS, RocksStore
 from tests.faults.disks.test_full_disk import fill, small_disk
 from tests.store.rows import SEED, change, commit, key

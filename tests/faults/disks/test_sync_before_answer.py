@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
-from kvgossip.sim.mutation import mutated_package
+from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import Load
 from tests.faults.conftest import MakeCluster
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.faults
 WRITES_MIN = 100
 SYNC_TAKEN_OUT = Mutant(
     name="sync-taken-out",
-    path="store/rocks/opening.py",
+    path="store/rocks/database.py",
     old="self._rdict.flush_wal(True)",
     new="pass",
     promise="P2",

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Answer, call, converged, get, holds, put, status, until
 from tests.faults.conftest import MakeCluster, cannot_run, need
 

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Load, check_kept, converged, holds, members, put, until
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.name_server import UNKNOWN, name_server

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess, free_addresses
+from kvgossip.cli.local_cluster import NodeProcess, free_addresses
 from kvgossip.cli.main import main
 from tests.faults.calls import call, converged, members, put, status, until
 

@@ -8,11 +8,11 @@ from os import urandom
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.config import FRAME_BYTES_MAX
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.runtime.links.handshake import HandshakeError
-from kvgossip.runtime.links.websocket import OPENING_TIMEOUT_S
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.runtime.transport.handshake import HandshakeError
+from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.faults.calls import get, put, status, until

@@ -6,8 +6,8 @@ from secrets import token_hex
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
-from kvgossip.runtime.links.refusal import TLS_IS_BROKEN
+from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.runtime.transport.rejection_messages import TLS_IS_BROKEN
 from tests.between import Decrypter, Denier, Resetter, Stripper, Tap, running
 from tests.faults.calls import get, members, put, status, until
 from tests.faults.conftest import MakeCluster

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Load, check_kept, converged, members, until
 from tests.faults.conftest import MakeCluster, need
 from tests.faults.hosts.test_whereabouts import on_machine

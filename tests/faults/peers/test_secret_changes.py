@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import LocalCluster, NodeProcess
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import converged, get, members, put, status, until

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
+from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import until
 from tests.faults.conftest import MakeCluster
 from tests.security.certificates import write_authority, write_certificate

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import NodeProcess
-from kvgossip.sim.mutation import mutated_package
+from kvgossip.cli.local_cluster import NodeProcess
+from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 from tests.faults.calls import call, check_kept, converged, get, members, put, status, until
 from tests.faults.conftest import MakeCluster

@@ -5,15 +5,15 @@ from collections.abc import Callable
 import pytest
 
 from kvgossip.errors import CommitRefusedError
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.model.value import Value
 from kvgossip.node.clocks.wall_clock import META_CORRECTION
-from kvgossip.node.contract.effects import Now
-from kvgossip.node.contract.results import Written
-from kvgossip.node.writing.changes import Condition, Write
-from kvgossip.store.base import Batch
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.results import Written
+from kvgossip.node.write_path.operations import Condition, Write
+from kvgossip.store.interface import Batch
 from tests.node.hand import WALL_MS, Hand, kv, run
 
 TEN_YEARS_MS = 10 * 365 * 86_400_000

@@ -2,22 +2,23 @@
 
 import pytest
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.frontier import Frontier
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp, stamp_at
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter_shards import Part
+from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.gc.horizon import Frontier
+from kvgossip.model.gc.resurrection import without_outdated_end
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.stamp import Stamp, stamp_at
-from kvgossip.model.tallies.counted import CountedEntry
-from kvgossip.model.tallies.end import End
-from kvgossip.model.tallies.tally import Part
-from kvgossip.model.value import Value
-from kvgossip.model.verdict import without_outdated_end
-from kvgossip.node.forgetting import resets
-from kvgossip.node.writing.changes import Add, Drop, Touch, Write
-from kvgossip.sim.tallies import comebacks, late_news
-from kvgossip.sim.tallies.comebacks import COLLECTED_MS
-from kvgossip.sim.tallies.trio import DOWN_MS, Trio
-from kvgossip.sim.tallies.two_sides import MAP, STR, X
+from kvgossip.node.gc import counter_resets as resets
+from kvgossip.node.write_path.operations import Add, Drop, Touch, Write
+from kvgossip.sim.datatypes import late_updates as late_news
+from kvgossip.sim.datatypes import stale_rejoin as comebacks
+from kvgossip.sim.datatypes.cluster import DOWN_MS, Trio
+from kvgossip.sim.datatypes.partition_cases import MAP, STR, X
+from kvgossip.sim.datatypes.stale_rejoin import COLLECTED_MS
 from tests.node.hand import Hand, kv
 from tests.suites import long
 

@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.errors import CommitRefusedError, CorruptRowError, EncodingError, OutcomeUnknownError
-from kvgossip.model.encoding import encode_entry
-from kvgossip.model.frontier import NUMBER_MAX, Frontier
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.gc.horizon import NUMBER_MAX, Frontier
 from kvgossip.model.ids import Key, Kind, make_element, make_whole
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.vital_signs import Vitals
-from kvgossip.node.writing.changes import Touch, Write
-from kvgossip.node.writing.dues import META_UNINDEXED
-from kvgossip.store.base import Row
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.write_path.gc_index import META_UNINDEXED
+from kvgossip.node.write_path.operations import Touch, Write
+from kvgossip.store.interface import Row
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m

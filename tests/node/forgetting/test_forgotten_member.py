@@ -6,12 +6,12 @@ delete, and who has a session sees nothing again that it has seen gone.
 
 import pytest
 
-from kvgossip.model.frontier import FIRST
+from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.tokens.session import Session, decode_session, encode_session
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.watches import watch as watching
-from kvgossip.node.watches.watch import Target
+from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.watches import cursor as watching
+from kvgossip.node.watches.cursor import Target
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.forgetting.test_forgetting import EACH_KIND, is_gone, quick, three

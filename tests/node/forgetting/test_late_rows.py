@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.config import Tuning
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_element, make_whole
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.writing.changes import Touch, Write
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.write_path.operations import Touch, Write
 from kvgossip.wire.codec import decode
 from kvgossip.wire.messages import ExchangeOpen
 from tests.node.hand import Hand, kv, mv, roots, run, with_tuning

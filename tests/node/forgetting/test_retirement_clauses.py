@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.sim.mutation import mutated_package
+from kvgossip.sim.mutant_runner import mutated_package
 from kvgossip.sim.world.mutant import Mutant
 
 pytestmark = pytest.mark.long
@@ -39,49 +39,49 @@ def without(clause: str, path: str, old: str, new: str, case: str) -> object:
     [
         without(
             "a frontier has all that any member has seen",
-            "protocol/frontier_round.py",
+            "protocol/gc_agreement.py",
             "        round_.seen = round_.seen.join(clock)\n",
             "",
             f"{ROUND}all_that_any_has_seen_must_be_seen_by_all",
         ),
         without(
             "a node takes a frontier over when it has seen all of that",
-            "node/frontiers.py",
+            "node/gc/horizon_state.py",
             " or not self._staging.committed_clock.includes(heard.seen)",
             "",
             f"{FORGETTING}who_was_away_brings_nothing_back_and_keeps_what_only_it_had",
         ),
         without(
             "a rumor of a dot that was seen is no news",
-            "node/merging.py",
+            "node/replication/merger.py",
             "        if not self._staging.holds(theirs.dots()):\n",
             "        if isinstance(theirs, KvEntry):\n",
             f"{FORGETTING}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[kv]",
         ),
         without(
             "a rumor brings back no sibling that was forgotten",
-            "node/merging.py",
+            "node/replication/merger.py",
             "            may_be_dead = not isinstance(theirs, KvEntry) or theirs.touch is not None\n",
             "            may_be_dead = False\n",
             f"{FORGETTING}a_message_that_comes_after_all_have_forgotten_brings_nothing_back[mv]",
         ),
         without(
             "the end of a set goes a frontier after its elements",
-            "model/frontier.py",
+            "model/gc/horizon.py",
             "entry.end.at_ms <= self.closed_ms and entry.stamp < stamp_at(self.closed_ms)\n",
             "entry.end.at_ms <= self.ended_ms and entry.stamp < stamp_at(self.ended_ms)\n",
             f"{FORGETTING}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
         ),
         without(
             "a member that removes slowly holds up the ends of sets",
-            "protocol/frontier_round.py",
+            "protocol/gc_agreement.py",
             "        round_.closed_ms = min(round_.closed_ms, told.closed_ms)\n",
             "",
             f"{FORGETTING}the_end_of_a_set_stays_until_all_members_have_removed_its_elements",
         ),
         without(
             "all wait for the same members",
-            "protocol/frontier_round.py",
+            "protocol/gc_agreement.py",
             "        if told.members != round_.witness.members:\n",
             "        if False:\n",
             f"{ROUND}members_that_wait_for_others_than_the_leader_end_the_round",

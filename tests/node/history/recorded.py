@@ -2,8 +2,8 @@
 
 from kvgossip.model.history.record import records_of
 from kvgossip.model.ids import Key
-from kvgossip.node.history.reading import HistoryReader
-from kvgossip.node.writing.changes import SetPolicy
+from kvgossip.node.history.reader import HistoryReader
+from kvgossip.node.write_path.operations import SetPolicy
 from tests.node.hand import Hand, run
 
 HOUR_MS = 3_600_000

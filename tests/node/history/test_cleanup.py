@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvgossip.node.history import cleanup
-from kvgossip.node.writing.changes import Purge, Touch
+from kvgossip.node.history import retention as cleanup
+from kvgossip.node.write_path.operations import Purge, Touch
 from tests.node.hand import Hand, kv, mv, roots, run, with_tuning
 from tests.node.history.recorded import change, cluster, keep, read, shown, stored
 

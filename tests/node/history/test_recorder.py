@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Kind
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal
-from kvgossip.node.history.reading import read_value
-from kvgossip.node.writing.changes import Add, Purge, Touch, Write
+from kvgossip.node.history.reader import read_value
+from kvgossip.node.interface.results import Refusal
+from kvgossip.node.write_path.operations import Add, Purge, Touch, Write
 from tests.node.hand import Hand, kv, mv, roots, run, with_tuning
 from tests.node.history.recorded import HOUR_MS, change, cluster, keep, read, shown, stored
 

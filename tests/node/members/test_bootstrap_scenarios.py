@@ -3,8 +3,8 @@
 import pytest
 
 from kvgossip.sim.bootstrap import EXPERIMENTS, run
+from kvgossip.sim.mutant_runner import try_mutant
 from kvgossip.sim.mutants import MUTANTS
-from kvgossip.sim.mutation import try_mutant
 from kvgossip.sim.world.mutant import Mutant
 from tests.suites import long
 

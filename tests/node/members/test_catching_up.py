@@ -10,9 +10,9 @@ import pytest
 
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.member import DATA_INCOMPLETE
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.members.catching_up import GIVEN_UP_MS, META_FIRST_COPY, META_RESTORED
-from kvgossip.node.members.kinship import META_CLUSTER
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.lifecycle.bootstrap import GIVEN_UP_MS, META_FIRST_COPY, META_RESTORED
+from kvgossip.node.membership.cluster_check import META_CLUSTER
 from kvgossip.runtime.backup import LEFT_OUT
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import codec

@@ -1,6 +1,6 @@
 """A member record on disk that cannot be read is named in the log, and gossip brings it anew."""
 
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from tests.node.hand import Hand, run
 
 

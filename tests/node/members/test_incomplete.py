@@ -3,9 +3,9 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.node.contract.results import Unneeded
-from kvgossip.node.members.catching_up import CONNECT_MS_MAX, GIVEN_UP_MS, LOOK_MS
-from kvgossip.node.watches.watch import CATCH_UP_MS_MAX, UNKNOWN, Target
+from kvgossip.node.interface.results import Unneeded
+from kvgossip.node.lifecycle.bootstrap import CONNECT_MS_MAX, GIVEN_UP_MS, LOOK_MS
+from kvgossip.node.watches.cursor import CATCH_UP_MS_MAX, UNKNOWN, Target
 from tests.node.hand import Hand, kv, roots, run
 from tests.node.members.test_catching_up import KEYS, SLOW, copies_half, filled, is_ready, run_until
 

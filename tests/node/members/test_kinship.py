@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.model.digest import entry_digest
 from kvgossip.model.ids import Address
-from kvgossip.node.members.kinship import META_CLUSTER
+from kvgossip.node.membership.cluster_check import META_CLUSTER
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages as m
 from tests.node.hand import SECRET, WALL_MS, Hand, kv, roots, run

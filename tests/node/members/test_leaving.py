@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.config import HANDOVER_SINCE
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.contract.results import Left
-from kvgossip.node.members.leaving import GRACE_MS, LEAVE_TIMEOUT_MS
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.interface.results import Left
+from kvgossip.node.lifecycle.graceful_leave import GRACE_MS, LEAVE_TIMEOUT_MS
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, run

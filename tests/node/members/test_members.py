@@ -4,9 +4,9 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.member import EPHEMERAL_TAG, MemberState
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.vital_signs import Vitals
-from kvgossip.protocol.members.member_table import MemberTable
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.effects import Send
+from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, run, with_tuning

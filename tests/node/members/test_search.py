@@ -3,9 +3,9 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.node.contract.identity import META_GENERATION, META_REPLICA
-from kvgossip.node.members.search import META_SEARCH, SearchRecord
-from kvgossip.node.writing.writer import META_WRITER
+from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
+from kvgossip.node.membership.seed_discovery import META_SEARCH, SearchRecord
+from kvgossip.node.write_path.writer_id import META_WRITER
 from tests.node.hand import WALL_MS, Hand, kv, roots, run
 from tests.node.members.test_kinship import ids
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from kvgossip.node.members.catching_up import LOOK_MS
+from kvgossip.node.lifecycle.bootstrap import LOOK_MS
 from tests.node.hand import Hand, kv, run
 from tests.node.members.test_catching_up import KEYS, filled, is_ready, run_until
 

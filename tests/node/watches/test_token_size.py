@@ -6,13 +6,13 @@ from random import Random
 import pytest
 
 from kvgossip.config import KEY_BYTES_MAX
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.frontier import FIRST
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.checkpoints import CHECKPOINTS_MAX, Checkpoints
-from kvgossip.model.tokens.seen import Seen, decode_token, encode_token
-from kvgossip.node.forgetting.retirement import NEW_RUNS_MAX
+from kvgossip.model.tokens.watch_token import Seen, decode_token, encode_token
+from kvgossip.node.gc.coordinator import NEW_RUNS_MAX
 from tests.node.hand import SECRET, Hand, kv, with_tuning
 from tests.node.watches.test_watch import Client
 

@@ -6,18 +6,18 @@ from random import Random
 import pytest
 
 from kvgossip.errors import CorruptRowError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
-from kvgossip.model.frontier import FIRST, Frontier
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.model.gc.horizon import FIRST, Frontier
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.tokens.seen import Seen, decode_token, encode_token
-from kvgossip.model.value import Value
-from kvgossip.node.watches import recent
-from kvgossip.node.watches import watch as watching
-from kvgossip.node.watches.recent import KEYS_MAX, MARK_EVERY, MARKS_MAX, Recent
-from kvgossip.node.watches.watch import Step, Target, Watch
-from kvgossip.node.writing.changes import Write
+from kvgossip.model.tokens.watch_token import Seen, decode_token, encode_token
+from kvgossip.node.watches import cursor as watching
+from kvgossip.node.watches import recent_changes as recent
+from kvgossip.node.watches.cursor import Step, Target, Watch
+from kvgossip.node.watches.recent_changes import KEYS_MAX, MARK_EVERY, MARKS_MAX, Recent
+from kvgossip.node.write_path.operations import Write
 from kvgossip.wire import messages as m
 from tests.node.forgetting.test_forgetting import QUICK, quick, three
 from tests.node.hand import SECRET, Hand, kv, mv, of_0_1_0, run
@@ -373,7 +373,7 @@ def test_the_last_changes_are_known_until_there_are_too_many():
 @pytest.mark.parametrize("seed", range(20))
 def test_the_last_changes_have_each_key_once_and_in_order(monkeypatch: pytest.MonkeyPatch, seed: int):
     for name, limit in (("KEYS_MAX", 12), ("MARK_EVERY", 2), ("MARKS_MAX", 8)):
-        monkeypatch.setattr(f"kvgossip.node.watches.recent.{name}", limit)
+        monkeypatch.setattr(f"kvgossip.node.watches.recent_changes.{name}", limit)
     rng, recent, clock = Random(seed), Recent(NodeClock()), NodeClock()
     keys = [kv(f"{number}") for number in range(rng.choice((6, 14, 60)))]
     missed: list[tuple[NodeClock, dict[Key, None]]] = []

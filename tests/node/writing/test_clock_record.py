@@ -2,12 +2,12 @@
 
 from random import Random
 
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.writing.clock_record import META_CLOCK, ClockRecord
-from kvgossip.store.base import Batch
+from kvgossip.node.write_path.clock_record import META_CLOCK, ClockRecord
+from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 
 

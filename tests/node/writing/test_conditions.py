@@ -2,10 +2,10 @@
 
 import pytest
 
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused, Ticket, Written
-from kvgossip.node.writing.changes import Condition, Write
+from kvgossip.node.interface.results import Refusal, Refused, Ticket, Written
+from kvgossip.node.write_path.operations import Condition, Write
 from tests.node.hand import Hand, kv, mv
 
 CREATE_ONLY = Condition(if_none_match=("*",))

@@ -1,7 +1,7 @@
 """A commit that fails for certain: nobody is told that what it held was merged (found by seed 174)."""
 
 from kvgossip.errors import CommitRefusedError
-from kvgossip.model.frontier import FIRST
+from kvgossip.model.gc.horizon import FIRST
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, with_tuning
 

@@ -3,12 +3,12 @@
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreFullError
-from kvgossip.model.clock import NodeClock
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address
-from kvgossip.model.stamp import stamp_ms
-from kvgossip.node.commits import RESTAGE_MS
-from kvgossip.node.contract.results import Left, Refusal, Refused, Written
-from kvgossip.node.contract.status import Checked
+from kvgossip.node.commit_handler import RESTAGE_MS
+from kvgossip.node.interface.results import Left, Refusal, Refused, Written
+from kvgossip.node.interface.status import Checked
 from kvgossip.wire import messages as m
 from tests.node.hand import WALL_MS, Hand, kv, run, with_tuning
 

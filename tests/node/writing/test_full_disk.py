@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvgossip.node.contract.effects import Send
-from kvgossip.node.contract.results import Refusal, Refused, Written
-from kvgossip.node.vital_signs import Vitals
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.effects import Send
+from kvgossip.node.interface.results import Refusal, Refused, Written
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv, mv, run

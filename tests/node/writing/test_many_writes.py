@@ -3,12 +3,12 @@
 import pytest
 
 from kvgossip.errors import CommitRefusedError, CorruptRowError, EncodingError, OutcomeUnknownError
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Commit, Done
-from kvgossip.node.contract.results import Outcomes, Refusal, Refused, Ticket, Written
-from kvgossip.node.writing.changes import Condition, Write
+from kvgossip.node.interface.effects import Commit, Done
+from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Ticket, Written
+from kvgossip.node.write_path.operations import Condition, Write
 from tests.node.hand import Hand, kv, mv
 from tests.node.test_corrupt_rows import RottenStore
 

@@ -1,10 +1,10 @@
 """A write is refused if it makes too many siblings or too large an entry, and never if it makes fewer."""
 
 from kvgossip.config import VALUE_BYTES_MAX
-from kvgossip.model.mv import MvEntry
-from kvgossip.model.value import Value
-from kvgossip.node.contract.results import Refusal, Refused
-from kvgossip.node.writing.changes import Write
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.node.interface.results import Refusal, Refused
+from kvgossip.node.write_path.operations import Write
 from tests.node.hand import WALL_MS, Hand, mv, run
 
 

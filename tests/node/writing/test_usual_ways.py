@@ -6,15 +6,15 @@ from random import Random
 
 import pytest
 
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_MAX, Stamp, stamp_at
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import ReplicaId
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.stamp import STAMP_MAX, Stamp, stamp_at
-from kvgossip.model.value import Value
-from kvgossip.node.writing import local_writes
-from kvgossip.node.writing.changes import Add, Change, Touch, Write
-from kvgossip.node.writing.staging import Staging
+from kvgossip.node.write_path import register_writes as local_writes
+from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.operations import Add, Change, Touch, Write
 from kvgossip.wire import messages as m
 from tests.node.hand import Hand, kv
 

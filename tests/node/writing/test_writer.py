@@ -6,13 +6,13 @@ from random import Random
 import pytest
 
 from kvgossip.errors import OutcomeUnknownError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import START_WALL_MS_MAX, Dot, begins_start
+from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, begins_start
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
 from kvgossip.model.ids import Generation, ReplicaId, StartNumber
 from kvgossip.model.member import Standing
-from kvgossip.node.contract.identity import Identity
-from kvgossip.node.writing.writer import META_WRITER, RANGES_MAX, Writer
+from kvgossip.node.interface.identity import Identity
+from kvgossip.node.write_path.writer_id import META_WRITER, RANGES_MAX, Writer
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages as m
 from tests.node.hand import WALL_MS, Hand, kv, mv, roots, run

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable
 from itertools import count
 
 from kvgossip.config import Tuning
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.value import Value
-from kvgossip.node.contract.effects import Lane, Send
-from kvgossip.node.writing.changes import Write
+from kvgossip.node.interface.effects import Lane, Send
+from kvgossip.node.write_path.operations import Write
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.node.hand import WALL_MS, Hand, kv, roots

@@ -4,10 +4,10 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.errors import OutcomeUnknownError
-from kvgossip.node.contract.results import Left
-from kvgossip.node.contract.status import Copies
-from kvgossip.node.copies import Goal, Part
-from kvgossip.node.vital_signs import Vitals
+from kvgossip.node.health import Vitals
+from kvgossip.node.interface.results import Left
+from kvgossip.node.interface.status import Copies
+from kvgossip.node.replication.write_acks import Goal, Part
 from kvgossip.wire import codec
 from kvgossip.wire.messages import ExchangeOpen
 from tests.node.hand import kv, with_tuning

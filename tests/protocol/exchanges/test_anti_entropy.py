@@ -7,8 +7,8 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.protocol.exchanges.anti_entropy import BROKEN_DOUBLINGS_MAX, BROKEN_MS, PUT_OFF_MS, AntiEntropy
-from kvgossip.protocol.exchanges.exchange import Exchange
+from kvgossip.protocol.anti_entropy.initiator import Exchange
+from kvgossip.protocol.anti_entropy.scheduler import BROKEN_DOUBLINGS_MAX, BROKEN_MS, PUT_OFF_MS, AntiEntropy
 from kvgossip.wire.messages import ClockShared, ExchangeOpened
 from tests.protocol.stores import Side
 

@@ -6,15 +6,15 @@ from random import Random
 import pytest
 
 from kvgossip.config import CLOCK_RANGES_MAX, FRAME_BYTES_MAX
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import decode_entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import Stamp
-from kvgossip.model.value import Value
-from kvgossip.protocol.exchanges.exchange import Exchange, Phase
+from kvgossip.protocol.anti_entropy.initiator import Exchange, Phase
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.protocol.stores import (

@@ -7,13 +7,13 @@ import pytest
 
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.errors import CorruptRowError, EncodingError, RemoteError
-from kvgossip.model.clock import NodeClock
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_clock
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.protocol.exchanges.agenda import COMPARED_RANGES_MAX, FETCH_WEIGHT_MAX
-from kvgossip.protocol.exchanges.answers import ACTIVE_MS, DESCRIBED_MAX, SESSION_IDLE_MS
-from kvgossip.protocol.exchanges.exchange import Exchange, Phase
+from kvgossip.protocol.anti_entropy.initiator import Exchange, Phase
+from kvgossip.protocol.anti_entropy.repair_queue import COMPARED_RANGES_MAX, FETCH_WEIGHT_MAX
+from kvgossip.protocol.anti_entropy.responder import ACTIVE_MS, DESCRIBED_MAX, SESSION_IDLE_MS
 from kvgossip.wire import messages as m
 from tests.protocol.stores import Side, Wire, exchange_once, kv, with_tuning
 

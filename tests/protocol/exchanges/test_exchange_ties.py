@@ -12,18 +12,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvgossip.model.cover import Cover
-from kvgossip.model.dot import Dot
-from kvgossip.model.encoding import encode_entry
-from kvgossip.model.entry import Entry
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_at
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind
-from kvgossip.model.kv import KvEntry
-from kvgossip.model.mv import MvEntry, Sibling
-from kvgossip.model.stamp import stamp_at
-from kvgossip.model.value import Value
-from kvgossip.protocol.exchanges import answers as exchange_answers
-from kvgossip.protocol.exchanges.exchange import Phase
-from kvgossip.protocol.exchanges.findings import Findings
+from kvgossip.protocol.anti_entropy import responder as exchange_answers
+from kvgossip.protocol.anti_entropy.initiator import Phase
+from kvgossip.protocol.anti_entropy.merkle_diff import Findings
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.drawing import examples

@@ -6,8 +6,7 @@ from itertools import pairwise
 import pytest
 
 from kvgossip.errors import RemoteError
-from kvgossip.protocol.exchanges.range_view import TIED_ROWS_MAX, RangeView
-from kvgossip.protocol.exchanges.ranges import (
+from kvgossip.protocol.anti_entropy.hash_ranges import (
     FIRST_BITS,
     HASH_BITS,
     ROWS_AS_CHEAP_AS_CHILDREN,
@@ -18,7 +17,8 @@ from kvgossip.protocol.exchanges.ranges import (
     unpack_ranges,
     unpack_rows,
 )
-from kvgossip.store.base import HASH_MAX
+from kvgossip.protocol.anti_entropy.local_ranges import TIED_ROWS_MAX, RangeView
+from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire.messages import Carried
 from tests.protocol.stores import Side, true_hash
 

@@ -1,7 +1,7 @@
 """The convergence check, by hand."""
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.exchanges.root_check import CHECK_TIMEOUT_MS, RootChecks
+from kvgossip.protocol.anti_entropy.root_check import CHECK_TIMEOUT_MS, RootChecks
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import RootAnswer, RootAsk
 

@@ -7,9 +7,9 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberRow, MemberState, Standing
-from kvgossip.protocol.members.member_table import MemberChange
-from kvgossip.protocol.members.membership import MemberMessage, Membership
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.swim.member_table import MemberChange
+from kvgossip.protocol.swim.membership import MemberMessage, Membership
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.model.ids import Address, Generation, ReplicaId, StartNumber
-from kvgossip.protocol.members.acquaintance import REPLICAS_MAX, TWINS_TOLD_MAX, Acquaintances, shows_copy
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.swim.address_book import REPLICAS_MAX, TWINS_TOLD_MAX, Acquaintances, shows_copy
 from kvgossip.wire.messages import NO_START, Hello, Known
 
 

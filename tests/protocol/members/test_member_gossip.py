@@ -23,8 +23,8 @@ from kvgossip.model.member import (
     MemberState,
     Standing,
 )
-from kvgossip.protocol.members.member_gossip import ASKED_MAX, DIGEST_BYTES
-from kvgossip.protocol.members.member_news import CLAIM_BYTES, record_bytes
+from kvgossip.protocol.swim.dissemination import CLAIM_BYTES, record_bytes
+from kvgossip.protocol.swim.state_sync import ASKED_MAX, DIGEST_BYTES
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.protocol.members.tables import (

@@ -13,11 +13,11 @@ import pytest
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import INCARNATION_MAX, MemberState, Standing
-from kvgossip.protocol.members import member_table
-from kvgossip.protocol.members.member_news import NEWS_MEMBERS_MAX
-from kvgossip.protocol.members.member_table import MEMBERS_MAX
-from kvgossip.sim.members.cluster import MemberCluster
-from kvgossip.sim.members.node import MemberNode
+from kvgossip.protocol.swim import member_table
+from kvgossip.protocol.swim.dissemination import NEWS_MEMBERS_MAX
+from kvgossip.protocol.swim.member_table import MEMBERS_MAX
+from kvgossip.sim.swim.cluster import MemberCluster
+from kvgossip.sim.swim.node import MemberNode
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 

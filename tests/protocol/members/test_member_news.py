@@ -5,8 +5,8 @@ from math import ceil, log10
 import pytest
 
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.protocol.members.member_news import CLAIM_BYTES, MemberNewsQueue, item_bytes
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.swim.dissemination import CLAIM_BYTES, MemberNewsQueue, item_bytes
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.protocol.members.tables import ALIVE, DOWN, SUSPECT, claim, member, news, record, with_tuning

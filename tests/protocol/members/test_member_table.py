@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Generation, ReplicaId
 from kvgossip.model.member import INCARNATION_MAX, Load, MemberRow, MemberState
-from kvgossip.protocol.members.member_table import MemberTable
+from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire import messages as m
 from tests.model.values import LAWS
 from tests.protocol.members.tables import (
@@ -331,7 +331,7 @@ def test_generation_alone_changes_the_fingerprint() -> None:
 
 
 def test_a_member_that_left_makes_room_in_a_full_table(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvgossip.protocol.members.member_table.MEMBERS_MAX", 2)
+    monkeypatch.setattr("kvgossip.protocol.swim.member_table.MEMBERS_MAX", 2)
     one = Hand(1, member(2), member(3))
     one.table.take_claim(claim(3, LEFT), 0)
     for number in (4, 5):

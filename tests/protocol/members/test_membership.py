@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.protocol.members.membership import SILENT_ASKED_MAX, STALL_MS
+from kvgossip.protocol.swim.membership import SILENT_ASKED_MAX, STALL_MS
 from kvgossip.wire import messages as m
 from tests.protocol.members.tables import (
     DOWN,

@@ -7,7 +7,7 @@ from statistics import NormalDist
 import pytest
 
 from kvgossip.config import Tuning
-from kvgossip.protocol.members.phi import JUDGED_MIN, PAUSE_FACTOR, PHI_MAX, PhiHistory
+from kvgossip.protocol.swim.phi_accrual import JUDGED_MIN, PAUSE_FACTOR, PHI_MAX, PhiHistory
 
 TUNING = Tuning()
 PROBE_MS = TUNING.probe_interval_ms

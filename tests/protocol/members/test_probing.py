@@ -5,7 +5,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState, Standing
-from kvgossip.protocol.members.probing import FIRST_PROBES, LARGE_CLUSTER, PATIENCE_MS, RELAYED_MAX
+from kvgossip.protocol.swim.failure_detector import FIRST_PROBES, LARGE_CLUSTER, PATIENCE_MS, RELAYED_MAX
 from kvgossip.wire import messages as m
 from tests.protocol.members.tables import SUSPECT, Hand, acquainted, claim, member, run
 

@@ -8,8 +8,8 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import Member, MemberRow, MemberState, Standing
-from kvgossip.protocol.members.membership import Membership
 from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.swim.membership import Membership
 from kvgossip.wire import messages as m
 
 

@@ -7,7 +7,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Member
-from kvgossip.protocol.members.replaced import REPLACED_PROBES
+from kvgossip.protocol.swim.replaced_members import REPLACED_PROBES
 from tests.protocol.members.tables import DOWN, LEFT, Hand, acquainted, claim, member, news, record, run, talk
 
 WAIT_MS = REPLACED_PROBES * Tuning().probe_interval_ms

@@ -3,7 +3,7 @@
 from random import Random
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.protocol.members.replica_pool import ReplicaPool
+from kvgossip.protocol.swim.random_set import ReplicaPool
 
 
 def test_it_holds_what_was_added_and_not_discarded() -> None:

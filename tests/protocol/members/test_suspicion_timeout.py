@@ -5,7 +5,7 @@ from math import log, log10
 import pytest
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.protocol.members.suspicion_timeout import Suspicion
+from kvgossip.protocol.swim.suspicion import Suspicion
 from tests.protocol.members.tables import with_tuning
 
 TUNING = with_tuning(probe_interval_ms=1_000, probe_helpers=3, suspicion_mult=2, suspicion_max_mult=4)

@@ -1,9 +1,9 @@
 """Classes that may move or be renamed, but whose members are pinned. Keys: headings of ``names.txt``."""
 
-from kvgossip.api.batches.batch_line import _Named, _Single
+from kvgossip.api.batches.line_parser import _Named, _Single
 from kvgossip.api.batches.operation import Add, Delete, Get, Put, Touch
 from kvgossip.api.batches.results import KvAnswer, LineAnswer, MvAnswer, ProblemAnswer, WrittenAnswer
-from kvgossip.api.batches.returned_line import ReturnedLine, ReturnedValue
+from kvgossip.api.batches.shorthand_line import ReturnedLine, ReturnedValue
 from kvgossip.api.http.problem import Problem
 from kvgossip.client.async_client import AsyncMv
 from kvgossip.client.async_collections import AsyncNamed
@@ -14,21 +14,21 @@ from kvgossip.model.aggregate import Estimate
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Kind
 from kvgossip.model.member import Load, Member, MemberState, Standing
-from kvgossip.node.contract.effects import MemberEvent
-from kvgossip.runtime.links.adaptation import CongestionControl
-from kvgossip.runtime.links.compression import Compression
-from kvgossip.runtime.links.link import LinkCounters
-from kvgossip.runtime.measuring.log import Level, Log
+from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.runtime.memory_limit import MemorySizes
-from kvgossip.security.in_force import Changes
-from kvgossip.service.browsing import Page
+from kvgossip.runtime.telemetry.log import Level, Log
+from kvgossip.runtime.transport.compression import Compression
+from kvgossip.runtime.transport.link import LinkCounters
+from kvgossip.runtime.transport.wan_tuning import CongestionControl
+from kvgossip.security.auth.active_accounts import Changes
 from kvgossip.service.errors import Reason
+from kvgossip.service.key_browser import Page
 from kvgossip.sim.experiments.result import Curve, Result, Row, Sample
 from kvgossip.sim.glomers import Score
-from kvgossip.sim.members.bounds import Series
 from kvgossip.sim.recording import Recording
 from kvgossip.sim.run import Report
-from kvgossip.store.backup_file import About
+from kvgossip.sim.swim.bounds import Series
+from kvgossip.store.backup_format import About
 
 INTERNAL_CLASSES = {
     # Public objects return, hold or accept these.

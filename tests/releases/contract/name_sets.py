@@ -7,9 +7,9 @@ from typing import get_args
 
 import kvgossip
 from kvgossip.cli.main import build_parser
-from kvgossip.sim.history.historian import HISTORY_CHECKERS
-from kvgossip.sim.members.hunting import EXPERIMENTS
+from kvgossip.sim.history.client import HISTORY_CHECKERS
 from kvgossip.sim.run import CHECKERS
+from kvgossip.sim.swim.runner import EXPERIMENTS
 from kvgossip.wire.messages import Message
 
 

@@ -10,8 +10,8 @@ import pytest
 from kvgossip.runtime.addresses import interfaces
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
 from kvgossip.runtime.addresses.interfaces import address_meant_by, normal, own_addresses
-from kvgossip.runtime.links.websocket import bind
 from kvgossip.runtime.settings import Settings, SettingsError
+from kvgossip.runtime.transport.websocket import bind
 
 LOOPBACK = next(name for name, address in own_addresses() if str(address) == "127.0.0.1")
 

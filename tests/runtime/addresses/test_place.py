@@ -5,7 +5,7 @@ from socket import gethostname
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.start import _place
+from kvgossip.runtime.startup import _place
 
 
 def test_an_address_that_the_node_chooses_itself_makes_no_copy_of_its_directory(tmp_path: Path) -> None:

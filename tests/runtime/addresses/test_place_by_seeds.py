@@ -5,9 +5,9 @@ from ipaddress import ip_address
 
 import pytest
 
-from kvgossip.runtime.addresses import place_by_seeds as module
-from kvgossip.runtime.addresses.names import LookupFailedError, Names
-from kvgossip.runtime.addresses.place_by_seeds import place_by_seeds
+from kvgossip.runtime.addresses import address_from_seeds as module
+from kvgossip.runtime.addresses.address_from_seeds import place_by_seeds
+from kvgossip.runtime.addresses.resolver import LookupFailedError, Names
 
 OWN = ("127.0.0.1", "::1", "10.0.0.2", "fd78::2", "fe80::2")
 FOUND = {

@@ -1,7 +1,7 @@
 """What became of each seed, by the answers of the addresses behind it."""
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses.seed_report import Answers, SeedAnswer, SeedState, report
+from kvgossip.runtime.addresses.seed_status import Answers, SeedAnswer, SeedState, report
 
 BEHIND = (Address("10.0.0.2:7701"), Address("10.0.0.3:7701"))
 

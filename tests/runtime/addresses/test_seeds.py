@@ -8,10 +8,10 @@ from threading import Event as Flag
 
 import pytest
 
-from kvgossip.node.contract.effects import Event
-from kvgossip.runtime.addresses.names import Names
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.addresses.resolver import Names
 from kvgossip.runtime.addresses.seeds import Seeds
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 from tests.runtime.nodes import Loopback, alive, started
 from tests.runtime.peers import Peer, until
 from tests.suites import long

@@ -4,13 +4,13 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from kvgossip.cli.demo.local_cluster import free_addresses
+from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.model.ids import Address
 from kvgossip.runtime import node as node_module
-from kvgossip.runtime.advertising import Advertised
+from kvgossip.runtime.advertiser import Advertised
 from kvgossip.runtime.engine import Engine
-from kvgossip.runtime.links.transport import Transport
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport.transport import Transport
 from tests.runtime.nodes import Loopback, alive, started
 from tests.runtime.peers import until
 

@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.addresses import whereabouts
+from kvgossip.runtime.addresses import address_discovery as whereabouts
+from kvgossip.runtime.addresses.address_discovery import CONFIRMED_MAX, Whereabouts
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.interfaces import IpAddress
-from kvgossip.runtime.addresses.whereabouts import CONFIRMED_MAX, Whereabouts
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 from tests.runtime.peers import Peer
 
 PEER = Endpoint("10.0.0.1", 7701)

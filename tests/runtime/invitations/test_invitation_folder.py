@@ -8,8 +8,8 @@ from threading import Barrier
 
 import pytest
 
-from kvgossip.runtime.invitations import invitation_folder
-from kvgossip.runtime.invitations.invitation_folder import InvitationFolder
+from kvgossip.runtime.invitations import store as invitation_folder
+from kvgossip.runtime.invitations.store import InvitationFolder
 from kvgossip.security.invitation import KEPT_S, InvitationError, State, Use
 
 pytestmark = pytest.mark.long

@@ -11,15 +11,15 @@ from time import time
 
 import pytest
 
-from kvgossip.model.secret import mac
+from kvgossip.model.cluster_secret import mac
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.invitations import invited
-from kvgossip.runtime.invitations.invitation_folder import InvitationFolder
-from kvgossip.runtime.invitations.invited import NotReachedError, Welcome, reach
-from kvgossip.runtime.invitations.inviting import INVITATIONS_PATH, PROOF
-from kvgossip.runtime.loop import run
-from kvgossip.security.certificate import Certificate, CertificateFiles, hash_shown_on, new_client_context
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.invitations import client as invited
+from kvgossip.runtime.invitations.client import NotReachedError, Welcome, reach
+from kvgossip.runtime.invitations.server import INVITATIONS_PATH, PROOF
+from kvgossip.runtime.invitations.store import InvitationFolder
 from kvgossip.security.invitation import Invitation, InvitationError, Issued, Use, asked
+from kvgossip.security.tls.certificate import Certificate, CertificateFiles, hash_shown_on, new_client_context
 from tests.runtime.nodes import Loopback, started
 from tests.security.certificates import write_certificate
 

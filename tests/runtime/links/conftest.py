@@ -1,6 +1,7 @@
 import pytest
 
-from kvgossip.runtime.links import secret_vote, transport
+from kvgossip.runtime.transport import secret_mismatch as secret_vote
+from kvgossip.runtime.transport import transport
 
 
 @pytest.fixture

@@ -5,12 +5,14 @@ import socket
 
 import pytest
 
-from kvgossip.cli.cluster.member_cells import link as link_cell
-from kvgossip.runtime.links import adaptation, slow_path, tcp
-from kvgossip.runtime.links.adaptation import CongestionControl, LinkPolicy
-from kvgossip.runtime.links.slow_path import SLOW_HOLD_S, SlowPathDetector
-from kvgossip.runtime.links.tcp import PathSample
-from kvgossip.runtime.loop import run
+from kvgossip.cli.cluster.member_format import link as link_cell
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import tcp
+from kvgossip.runtime.transport import wan_detection as slow_path
+from kvgossip.runtime.transport import wan_tuning as adaptation
+from kvgossip.runtime.transport.tcp import PathSample
+from kvgossip.runtime.transport.wan_detection import SLOW_HOLD_S, SlowPathDetector
+from kvgossip.runtime.transport.wan_tuning import CongestionControl, LinkPolicy
 from tests.runtime.peers import Peer, until
 
 LAN = PathSample(round_trip_s=0.0005, min_round_trip_s=0.0001, bytes_acked=0, has_unsent=False, sending_s=0.0)

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 
 from kvgossip.config import FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError
-from kvgossip.runtime.links import compression, tcp
-from kvgossip.runtime.links.adaptation import LinkPolicy
-from kvgossip.runtime.links.compression import MARKER, Compression, compress, decompress
-from kvgossip.runtime.links.websocket import COMPRESSION_HEADER, PEER_PATH
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import Settings, SettingsError
+from kvgossip.runtime.transport import compression, tcp
+from kvgossip.runtime.transport.compression import MARKER, Compression, compress, decompress
+from kvgossip.runtime.transport.wan_tuning import LinkPolicy
+from kvgossip.runtime.transport.websocket import COMPRESSION_HEADER, PEER_PATH
 from tests.runtime.nodes import Loopback, started
 from tests.runtime.peers import Peer, until
 

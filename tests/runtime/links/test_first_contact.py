@@ -6,17 +6,18 @@ from base64 import b64encode
 import pytest
 from aiohttp import ClientSession
 
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.runtime.links import openings, transport, websocket
-from kvgossip.runtime.links import peer as peer_module
-from kvgossip.runtime.links.handshake import Handshake, Introduction
-from kvgossip.runtime.links.peer import OVERLAP_PAUSE_S, TRIES_AT_ONCE_MAX
-from kvgossip.runtime.links.tls_sign import TlsSign
-from kvgossip.runtime.links.websocket import HELLO_HEADER, PEER_PATH, DialledSocket, PeerSocket
-from kvgossip.runtime.loop import run
-from kvgossip.runtime.measuring import lateness
-from kvgossip.runtime.measuring.lateness import Starvation
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.telemetry import loop_lag as lateness
+from kvgossip.runtime.telemetry.loop_lag import Starvation
+from kvgossip.runtime.transport import link_opener as openings
+from kvgossip.runtime.transport import peer_state as peer_module
+from kvgossip.runtime.transport import transport, websocket
+from kvgossip.runtime.transport.handshake import Handshake, Introduction
+from kvgossip.runtime.transport.peer_state import OVERLAP_PAUSE_S, TRIES_AT_ONCE_MAX
+from kvgossip.runtime.transport.tls_negotiation import TlsSign
+from kvgossip.runtime.transport.websocket import HELLO_HEADER, PEER_PATH, DialledSocket, PeerSocket
 from tests.runtime.peers import Peer, hang_dials, run_with_two, until
 
 HELLO, PROOF, WELCOME, REFUSE = b"\x01", b"\x03", b"\x04", b"\x05"

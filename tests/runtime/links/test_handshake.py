@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Address
-from kvgossip.model.secret import ClusterSecret
-from kvgossip.runtime.links.handshake import (
+from kvgossip.runtime.transport.handshake import (
     BINDS_CHANNEL,
     HANDSHAKE_BYTES_MAX,
     Handshake,
@@ -19,8 +19,8 @@ from kvgossip.runtime.links.handshake import (
     SelfReachedError,
     encode_refusal,
 )
-from kvgossip.runtime.links.refusal import RELEASE_IS_OUTDATED, TLS_IS_MISSING, TLS_IS_WANTED
-from kvgossip.runtime.links.tls_sign import TlsSign
+from kvgossip.runtime.transport.rejection_messages import RELEASE_IS_OUTDATED, TLS_IS_MISSING, TLS_IS_WANTED
+from kvgossip.runtime.transport.tls_negotiation import TlsSign
 
 KEY = b"k" * 32
 GOLDEN_PROOFS = ["f390a284da643de7fade0339ee698cc4", "442bd829c94792606832e8e69edd2928"]

@@ -11,12 +11,13 @@ import pytest
 
 from kvgossip.config import FRAME_BYTES_MAX
 from kvgossip.model.ids import Address
-from kvgossip.node.contract.effects import Lane
-from kvgossip.runtime.links import link as link_module
-from kvgossip.runtime.links import long_frames, tcp
-from kvgossip.runtime.links import transport as transport_module
-from kvgossip.runtime.links.websocket import DialledSocket
-from kvgossip.runtime.loop import run
+from kvgossip.node.interface.effects import Lane
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import frame_scheduler as long_frames
+from kvgossip.runtime.transport import link as link_module
+from kvgossip.runtime.transport import tcp
+from kvgossip.runtime.transport import transport as transport_module
+from kvgossip.runtime.transport.websocket import DialledSocket
 from tests.runtime.peers import Peer, run_with_two, until
 from tests.suites import long
 

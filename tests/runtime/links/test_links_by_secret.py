@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.runtime.links import websocket
-from kvgossip.runtime.links.refusal import TLS_IS_BROKEN
-from kvgossip.runtime.loop import run
-from kvgossip.security.certificate import CertificateFiles
-from kvgossip.security.own_certificate import make_certificate
-from kvgossip.security.port_tls import PortTls, RenewableTls
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import websocket
+from kvgossip.runtime.transport.rejection_messages import TLS_IS_BROKEN
+from kvgossip.security.tls.certificate import CertificateFiles
+from kvgossip.security.tls.contexts import PortTls, RenewableTls
+from kvgossip.security.tls.self_signed import make_certificate
 from tests.between import Alerter, Breaker, Decrypter, Denier, Resetter, Stripper, Swallower, Tap
 from tests.runtime.nodes import Loopback, alive, cluster, started
 from tests.runtime.peers import Peer, until

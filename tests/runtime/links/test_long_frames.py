@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 
-from kvgossip.runtime.links import long_frames
-from kvgossip.runtime.links.long_frames import LONG_S, PAUSE_TURNS, UNPAUSED_S_MAX, LongFrames
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import frame_scheduler as long_frames
+from kvgossip.runtime.transport.frame_scheduler import LONG_S, PAUSE_TURNS, UNPAUSED_S_MAX, LongFrames
 
 FRAME_S = 2 * LONG_S
 

@@ -9,13 +9,13 @@ import pytest
 
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.interfaces import is_on_internet
-from kvgossip.runtime.addresses.names import Names
-from kvgossip.runtime.links import name_question as question_module
-from kvgossip.runtime.links import openings as openings_module
-from kvgossip.runtime.links.websocket import _Resolver
-from kvgossip.runtime.measuring.log import Log
+from kvgossip.runtime.addresses.resolver import Names
 from kvgossip.runtime.settings import Settings
-from kvgossip.runtime.start import warn_without_secret
+from kvgossip.runtime.startup import warn_without_secret
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.transport import link_opener as openings_module
+from kvgossip.runtime.transport import remote_lookup as question_module
+from kvgossip.runtime.transport.websocket import _Resolver
 from tests.runtime.peers import Peer, run_with_two, until
 
 

@@ -3,11 +3,11 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.runtime.links.peer import REASON_HELD_TRIES
-from kvgossip.runtime.links.peer import Peer as Remembered
-from kvgossip.runtime.links.refusal import leads_here
-from kvgossip.runtime.links.send_queue import ByteBudget, SendQueue
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport.peer_state import REASON_HELD_TRIES
+from kvgossip.runtime.transport.peer_state import Peer as Remembered
+from kvgossip.runtime.transport.rejection_messages import leads_here
+from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from tests.runtime.peers import Peer, run_with_two, until
 
 

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from kvgossip.runtime.links import openings as openings_module
-from kvgossip.runtime.links import peer as peer_module
-from kvgossip.runtime.links.openings import Openings
-from kvgossip.runtime.links.websocket import AcceptedSocket, DialledSocket
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import link_opener as openings_module
+from kvgossip.runtime.transport import peer_state as peer_module
+from kvgossip.runtime.transport.link_opener import Openings
+from kvgossip.runtime.transport.websocket import AcceptedSocket, DialledSocket
 from tests.runtime.peers import Peer, hang_dials, run_with_two, until
 
 

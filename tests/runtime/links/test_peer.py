@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from kvgossip.node.contract.effects import Lane
-from kvgossip.runtime.links import peer as peer_module
-from kvgossip.runtime.links.peer import DIALS_PER_S_MAX, HALVED_LATE_S, DialBudget
-from kvgossip.runtime.measuring.lateness import Lateness
+from kvgossip.node.interface.effects import Lane
+from kvgossip.runtime.telemetry.loop_lag import Lateness
+from kvgossip.runtime.transport import peer_state as peer_module
+from kvgossip.runtime.transport.peer_state import DIALS_PER_S_MAX, HALVED_LATE_S, DialBudget
 from tests.runtime.peers import Peer, hang_dials, run_with_two, until
 
 

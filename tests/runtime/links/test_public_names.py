@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from kvgossip.runtime.links.websocket import AcceptedSocket, DialledSocket
+from kvgossip.runtime.transport.websocket import AcceptedSocket, DialledSocket
 from tests.test_layers import FILES, imports_of
 
 PUBLIC = {"aiohttp", "aiohttp.abc", "aiohttp.web"}

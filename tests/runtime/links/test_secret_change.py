@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
 from kvgossip.store.memory import MemoryStore
 from kvgossip.store.rocks.store import RocksStore
 from tests.runtime.nodes import Loopback, alive, started

@@ -6,12 +6,12 @@ from contextlib import AsyncExitStack
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.node.contract.effects import Event
-from kvgossip.runtime.links import secret_vote as module
-from kvgossip.runtime.links.handshake import HandshakeError
-from kvgossip.runtime.links.refusal import SECRETS_DIFFER, SECRETS_DIFFER_OR_TAPPED
-from kvgossip.runtime.links.secret_vote import VOTE_S, SecretVote
-from kvgossip.runtime.loop import run
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import secret_mismatch as module
+from kvgossip.runtime.transport.handshake import HandshakeError
+from kvgossip.runtime.transport.rejection_messages import SECRETS_DIFFER, SECRETS_DIFFER_OR_TAPPED
+from kvgossip.runtime.transport.secret_mismatch import VOTE_S, SecretVote
 from tests.runtime.peers import Peer, until
 
 ADDRESSES = [Address(f"10.0.0.{number}:7701") for number in range(1, 5)]

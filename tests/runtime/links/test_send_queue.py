@@ -2,8 +2,8 @@
 
 from random import Random
 
-from kvgossip.node.contract.effects import Lane
-from kvgossip.runtime.links.send_queue import (
+from kvgossip.node.interface.effects import Lane
+from kvgossip.runtime.transport.send_queue import (
     BULK_BYTES_MAX,
     CONTROL_BYTES_MAX,
     MERGED_BYTES_MIN,

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from kvgossip.runtime.addresses.endpoint import Endpoint
-from kvgossip.runtime.addresses.names import Names
-from kvgossip.runtime.links import websocket as websocket_module
-from kvgossip.runtime.links.websocket import OPENINGS_MAX, NoTlsError, PeerDialler, PeerSocket
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.addresses.resolver import Names
+from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.settings import Settings, SettingsError
-from kvgossip.security.certificate import Certificate, CertificateFiles
-from kvgossip.security.port_tls import PortTls, RenewableTls
+from kvgossip.runtime.transport import websocket as websocket_module
+from kvgossip.runtime.transport.websocket import OPENINGS_MAX, NoTlsError, PeerDialler, PeerSocket
+from kvgossip.security.tls.certificate import Certificate, CertificateFiles
+from kvgossip.security.tls.contexts import PortTls, RenewableTls
 from tests.between import Decrypter
 from tests.runtime.nodes import Loopback
 from tests.runtime.peers import Peer, until

@@ -8,13 +8,13 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses.endpoint import EndpointError
-from kvgossip.runtime.addresses.names import Names
-from kvgossip.runtime.links import peer as peer_module
-from kvgossip.runtime.links import transport as transport_module
-from kvgossip.runtime.links.refusal import place_of
-from kvgossip.runtime.links.send_queue import BULK_BYTES_MAX
-from kvgossip.runtime.links.websocket import PeerDialler, PeerSocket
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.addresses.resolver import Names
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import peer_state as peer_module
+from kvgossip.runtime.transport import transport as transport_module
+from kvgossip.runtime.transport.rejection_messages import place_of
+from kvgossip.runtime.transport.send_queue import BULK_BYTES_MAX
+from kvgossip.runtime.transport.websocket import PeerDialler, PeerSocket
 from tests.runtime.peers import Peer, run_with_two, until
 
 

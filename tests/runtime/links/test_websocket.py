@@ -8,9 +8,9 @@ import pytest
 from aiohttp import ClientSession, WSMsgType, WSServerHandshakeError
 
 from kvgossip.config import FRAME_BYTES_MAX
-from kvgossip.runtime.links import websocket as websocket_module
-from kvgossip.runtime.links.websocket import OPENINGS_MAX, PEER_PATH
-from kvgossip.runtime.loop import run
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.transport import websocket as websocket_module
+from kvgossip.runtime.transport.websocket import OPENINGS_MAX, PEER_PATH
 from tests.runtime.peers import Peer, until
 
 

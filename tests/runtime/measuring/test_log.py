@@ -11,8 +11,8 @@ import pytest
 
 import kvgossip
 from kvgossip.model.member import MemberState
-from kvgossip.node.contract.effects import Event
-from kvgossip.runtime.measuring.log import _LEVELS, BURST, LINES_WAITING_MAX, Level, Log, LogHandler, level_of
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.telemetry.log import _LEVELS, BURST, LINES_WAITING_MAX, Level, Log, LogHandler, level_of
 from tests.docs.markdown import read, rows, section
 
 

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.runtime.measuring import vitals
-from kvgossip.runtime.measuring.vitals import VitalsMeter
-from kvgossip.store.rocks.space import VALUES_BYTES_MIN
+from kvgossip.runtime.telemetry import resource_usage as vitals
+from kvgossip.runtime.telemetry.resource_usage import VitalsMeter
+from kvgossip.store.rocks.disk_space import VALUES_BYTES_MIN
 
 
 @pytest.mark.long

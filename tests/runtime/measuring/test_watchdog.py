@@ -4,11 +4,11 @@ import time
 
 import pytest
 
-from kvgossip.node.contract.effects import Event
-from kvgossip.runtime.loop import run
-from kvgossip.runtime.measuring import watchdog as watchdog_module
-from kvgossip.runtime.measuring.histogram import DURATION_BOUNDS_S, Histogram
-from kvgossip.runtime.measuring.watchdog import Watchdog
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.event_loop import run
+from kvgossip.runtime.telemetry import watchdog as watchdog_module
+from kvgossip.runtime.telemetry.histogram import DURATION_BOUNDS_S, Histogram
+from kvgossip.runtime.telemetry.watchdog import Watchdog
 from tests.runtime.peers import until
 
 

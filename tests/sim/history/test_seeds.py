@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.sim.history.historian import HISTORY_CHECKERS
+from kvgossip.sim.history.client import HISTORY_CHECKERS
 from kvgossip.sim.mutants import MUTANTS
 from kvgossip.sim.run import Case, run_case
 from kvgossip.sim.shrink import command

@@ -8,14 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
 from kvgossip.store.rocks import compaction as rocks_compaction
-from kvgossip.store.rocks import space as rocks_space
+from kvgossip.store.rocks import disk_space as rocks_space
 from kvgossip.store.rocks import store as rocks_store
 from kvgossip.store.rocks.compaction import OWN_BYTES_MAX, is_tight_for
 from kvgossip.store.rocks.files import own_files
 from kvgossip.store.rocks.limits import RESERVE_BYTES
-from kvgossip.store.rocks.records import Family
+from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, change, commit, put
 

@@ -9,9 +9,9 @@ import pytest
 from rocksdict import Options, Rdict
 
 from kvgossip.errors import CommitRefusedError, StoreError
-from kvgossip.store.base import HASH_MAX, Batch
-from kvgossip.store.rocks.records import FORMAT_NAME, Family
+from kvgossip.store.interface import HASH_MAX, Batch
 from kvgossip.store.rocks.repair import repair_directory
+from kvgossip.store.rocks.schema import FORMAT_NAME, Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, change, commit, key, put
 

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.model.due import DUE_MAX, TOMBSTONE
+from kvgossip.model.gc.deadline import DUE_MAX, TOMBSTONE
 from kvgossip.model.ids import Key
-from kvgossip.store.base import RowChange
-from kvgossip.store.rocks.dues import FirstDues
-from kvgossip.store.rocks.records import due_name
+from kvgossip.store.interface import RowChange
+from kvgossip.store.rocks.gc_index import FirstDues
+from kvgossip.store.rocks.schema import due_name
 
 keys = st.sampled_from([Key(b"\1a"), Key(b"\1b"), Key(b"\1c")])
 times = st.integers(1, 5)

@@ -19,11 +19,11 @@ from kvgossip.errors import (
     StoreFullError,
 )
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Batch
+from kvgossip.store.interface import Batch
+from kvgossip.store.rocks import disk_space as rocks_space
 from kvgossip.store.rocks import limits as rocks_limits
-from kvgossip.store.rocks import space as rocks_space
 from kvgossip.store.rocks import store as rocks
-from kvgossip.store.rocks.opening import Database
+from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.store import RocksStore
 from tests.faults.conftest import cannot_run, need
 from tests.store.rows import SEED, change, key, put

@@ -11,19 +11,19 @@ from threading import Thread
 import pytest
 
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError
-from kvgossip.model.due import TOMBSTONE
+from kvgossip.model.gc.deadline import TOMBSTONE
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Batch, RowChange
-from kvgossip.store.rocks.files import own_files
-from kvgossip.store.rocks.garbage import (
+from kvgossip.store.interface import Batch, RowChange
+from kvgossip.store.rocks.compaction_policy import (
     OVERWRITTEN_SAMPLE_ROWS,
     SAMPLE_ROWS,
     URGENT_PAUSE_S,
     Garbage,
     measure_replaced,
 )
-from kvgossip.store.rocks.opening import Database, open_database
-from kvgossip.store.rocks.records import Family
+from kvgossip.store.rocks.database import Database, open_database
+from kvgossip.store.rocks.files import own_files
+from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rocks.test_repair import fill as fill_small
 from tests.store.rocks.test_repair import flip_bit

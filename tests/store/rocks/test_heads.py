@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.store.rocks.heads import BLOCK_BYTES, has_wrong_heads, mend_heads
+from kvgossip.store.rocks.record_headers import BLOCK_BYTES, has_wrong_heads, mend_heads
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image
 from tests.store.logs import check_loss_is_answered_for, damaged, log_of

@@ -8,7 +8,7 @@ from shutil import copytree
 
 import pytest
 
-from kvgossip.store.rocks.heads import BLOCK_BYTES
+from kvgossip.store.rocks.record_headers import BLOCK_BYTES
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.images import take_image
 from tests.store.logs import check_holds_exactly, check_loss_is_answered_for, damaged, log_of, note_synced

@@ -11,7 +11,7 @@ from rocksdict import WriteBatch
 
 from kvgossip.errors import CorruptRowError, StoreError
 from kvgossip.model.ids import Key
-from kvgossip.store.base import HASH_MAX, Batch
+from kvgossip.store.interface import HASH_MAX, Batch
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.logs import (
     check_holds_exactly,

@@ -8,10 +8,10 @@ import pytest
 from kvgossip.errors import CorruptRowError, DamagedError, StoreError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.ids import Key
-from kvgossip.store.base import HASH_MAX, Batch, RowChange
-from kvgossip.store.rocks.heads import mend_heads
-from kvgossip.store.rocks.records import Family
+from kvgossip.store.interface import HASH_MAX, Batch, RowChange
+from kvgossip.store.rocks.record_headers import mend_heads
 from kvgossip.store.rocks.repair import repair_directory
+from kvgossip.store.rocks.schema import Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import value
 

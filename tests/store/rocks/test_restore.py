@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from kvgossip.errors import BackupError, StoreError
-from kvgossip.model.encoding import encode_entry
-from kvgossip.store.backup_file import BackupReader, SavedRow
+from kvgossip.model.encoding.entries import encode_entry
+from kvgossip.store.backup_format import BackupReader, SavedRow
 from kvgossip.store.rocks import restore as rocks_restore
-from kvgossip.store.rocks.opening import Database, open_database
-from kvgossip.store.rocks.records import FORMAT_NAME, STORE_FORMAT, Family
+from kvgossip.store.rocks.database import Database, open_database
 from kvgossip.store.rocks.restore import restore_directory
+from kvgossip.store.rocks.schema import FORMAT_NAME, STORE_FORMAT, Family
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.test_backup_file import ENTRIES, OWN, made
 

@@ -6,8 +6,8 @@ from rocksdict import ReadOptions
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.digest import key_hash
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Batch
-from kvgossip.store.rocks import opening as rocks_open
+from kvgossip.store.interface import Batch
+from kvgossip.store.rocks import database as rocks_open
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, commit, key, put, removal
 

@@ -7,8 +7,8 @@ import pytest
 
 from kvgossip.errors import StoreError
 from kvgossip.model.ids import Key
-from kvgossip.store.base import Batch, Row, Snapshot, Store
-from kvgossip.store.rocks import space as rocks_space
+from kvgossip.store.interface import Batch, Row, Snapshot, Store
+from kvgossip.store.rocks import disk_space as rocks_space
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, change, commit, key, put, random_batch

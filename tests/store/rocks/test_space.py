@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from kvgossip.errors import StoreFullError
-from kvgossip.store.base import Batch
-from kvgossip.store.rocks import space as rocks_space
+from kvgossip.store.interface import Batch
+from kvgossip.store.rocks import disk_space as rocks_space
+from kvgossip.store.rocks.database import Database
+from kvgossip.store.rocks.disk_space import REFUSED_S, VALUES_BYTES_MIN
 from kvgossip.store.rocks.limits import RESERVE_BYTES
-from kvgossip.store.rocks.opening import Database
-from kvgossip.store.rocks.space import REFUSED_S, VALUES_BYTES_MIN
 from kvgossip.store.rocks.store import RocksStore
 from tests.store.rows import SEED, change, commit, key, put
 

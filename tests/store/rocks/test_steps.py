@@ -1,6 +1,6 @@
 """Which tables a step of a compaction takes, and in which order the steps come."""
 
-from kvgossip.store.rocks.steps import Step, Table, Tables
+from kvgossip.store.rocks.compaction_planner import Step, Table, Tables
 
 MB = 1 << 20
 

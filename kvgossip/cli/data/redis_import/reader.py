@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
-from kvgossip.cli.data.changes import BYTES_AT_ONCE
+from kvgossip.cli.data.key_writer import BYTES_AT_ONCE
 from kvgossip.cli.data.redis_import.connection import Command, RedisConnection, Rejected
 from kvgossip.cli.data.redis_import.report import Skipped
 from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import KeyNameError, LimitError
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_element, make_key, make_whole
-from kvgossip.model.value import Value
 from kvgossip.service.keyspace.binary_names import escape_name
 
 SCAN_COUNT = 1_000

@@ -7,16 +7,16 @@ the same batch as the page, so a collection that expires during the import leave
 import sys
 from collections.abc import Iterator, Sequence
 
+from kvgossip.cli.client.batches import Operation, described, named, shown_name
 from kvgossip.cli.client.client import Client
-from kvgossip.cli.client.operations import Operation, described, named, shown_name
-from kvgossip.cli.client.present import Present, read_present
-from kvgossip.cli.data.changes import BYTES_AT_ONCE, KeyChange, write_changes
+from kvgossip.cli.client.current_values import Present, read_present
+from kvgossip.cli.data.key_writer import BYTES_AT_ONCE, KeyChange, write_changes
 from kvgossip.cli.data.redis_import.reader import Page
 from kvgossip.cli.data.redis_import.report import Outcome, Report
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.output import Listing
+from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, is_whole, kind_of
-from kvgossip.model.value import Value
 
 ROWS_AT_ONCE = 1_000
 EXPIRY_TOLERANCE_MS = 2_000

@@ -1,0 +1,27 @@
+"""``/v1/cluster/aggregate?metric=``: a number over all nodes, as this node has estimated it."""
+
+from dataclasses import asdict
+
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.query import Query
+from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, json_answer
+from kvgossip.model.aggregate import METRICS
+from kvgossip.runtime.node import Node
+
+PARAMETERS = ("metric",)
+
+
+async def get(node: Node, request: Request, query: Query) -> Answer:
+    """Answer with the last epoch that has ended here, without asking other nodes."""
+    metric = query.get("metric")
+    if metric not in METRICS:
+        raise ProblemError(Problem.BAD_PARAMETER, f"metric must be one of {', '.join(METRICS)}")
+    found = node.replica.aggregate(metric, node.now())
+    if found is None:
+        detail = (
+            "no aggregation round has finished since this node started; rounds run about once a minute, so"
+            " retry later"
+        )
+        raise ProblemError(Problem.NOT_READY, detail)
+    return json_answer(asdict(found))

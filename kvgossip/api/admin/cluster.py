@@ -1,0 +1,179 @@
+"""``/v1/cluster/``: which members this node knows, whether all agree, and what an operator can do about it.
+
+GET  members           every member that is not forgotten, as this node sees it
+GET  check             the roots of all members, and whether they are equal
+POST forget/{node}     make all nodes forget a member that is gone, by name or replica id
+POST join/{node}       make the cluster of another node and this one's one
+POST declare-complete  accept this node's incomplete copy as complete
+POST leave             this node leaves, as on SIGTERM
+PUT  tags              other tags for this node, until its next start
+"""
+
+import json
+
+from kvgossip.api.access import note_details
+from kvgossip.api.admin.gc import retirement_json
+from kvgossip.api.admin.member_json import NO_LINK, statuses_json
+from kvgossip.api.admin.seed_json import joined_json
+from kvgossip.api.http.body import read_body
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.query import Query
+from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json, json_answer
+from kvgossip.api.http.seconds import read_seconds
+from kvgossip.errors import EncodingError
+from kvgossip.model.ids import format_id
+from kvgossip.model.member import STOPPING
+from kvgossip.node.interface.status import MemberRoot
+from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_only_here
+from kvgossip.runtime.backlog import wait_for_backlog
+from kvgossip.runtime.node import Node
+from kvgossip.runtime.transport.rejection_messages import leads_here
+from kvgossip.service.caller import check_ready
+
+TAGS_BYTES_MAX = 16 << 10
+DRAIN = "drain"
+DRAIN_S_MAX = 86_400
+
+
+async def members(node: Node, request: Request) -> Answer:
+    return json_answer(statuses_json(node.replica.members(node.now()), node.round_trips_s(), node.links()))
+
+
+async def check(node: Node, request: Request) -> Answer:
+    """Ask all members for their roots. The answer is 200 whether they agree or not.
+
+    A node that has seeds and has reached nobody cannot know, so it never counts as converged.
+    """
+    checked = await node.check()
+    now = node.now()
+    statuses = {status.member.replica: status for status in node.replica.members(now)}
+    has_other_machines = any(not is_only_here(status.member.peer) for status in statuses.values())
+    uptime_ms = now.monotonic_ms - node.created_ms
+    links = node.links()
+
+    def show(root: MemberRoot) -> Json:
+        status = statuses.get(root.replica)
+        if status is None:
+            return _root_json(root, (), "", 0)
+        member = status.member
+        silent_ms = uptime_ms if status.heard_ms_ago is None else status.heard_ms_ago
+        trouble = links.get(member.peer, NO_LINK).trouble
+        if root.root is None and has_other_machines and is_only_here(member.peer):
+            trouble = leads_here(member.peer)  # a link under that address may be another member's
+        return _root_json(root, member.troubles, trouble, 0 if root.root else silent_ms)
+
+    shown: list[Json] = [show(root) for root in checked.members]
+    is_converged = checked.converged and node.has_joined
+    return json_answer(
+        {
+            "converged": is_converged,
+            **joined_json(node),
+            "retirement": retirement_json(node),
+            "members": shown,
+        }
+    )
+
+
+async def forget(node: Node, request: Request, name: str) -> Answer:
+    """Forget the members with this name or replica id that are gone.
+
+    Several may have one name: if the directory of a node was wiped, its old replica is still a member.
+    """
+    check_ready(node)
+    meant = [
+        status
+        for status in node.replica.members(node.now())
+        if name in (status.member.name, format_id(status.member.replica))
+    ]
+    if not meant:
+        raise ProblemError(
+            Problem.UNKNOWN_MEMBER,
+            f"no known node has the name or replica ID {name!r}; list the nodes with `kvgossip members`"
+            " (/v1/cluster/members)",
+        )
+    forgotten = [s.member for s in meant if not s.is_self and node.forget(s.member.replica)]
+    if not forgotten:
+        raise ProblemError(
+            Problem.MEMBER_PRESENT,
+            f"{name} is {meant[0].state}; only a node that is down or has left can be forgotten",
+        )
+    shown: list[Json] = [{"name": member.name, "replica": format_id(member.replica)} for member in forgotten]
+    note_details(request, members=", ".join(member.name for member in forgotten), count=len(forgotten))
+    return json_answer({"forgotten": shown})
+
+
+async def join(node: Node, request: Request, address: str) -> Answer:
+    """Accepted: the two clusters become one as soon as the node at that peer address answers."""
+    check_ready(node)
+    try:
+        endpoint = Endpoint.parse_seed(address)
+    except EndpointError as error:
+        raise ProblemError(Problem.BAD_PARAMETER, str(error)) from None
+    node.join(endpoint.address)
+    return json_answer({"joining": endpoint.address}, status=202)
+
+
+async def declare_complete(node: Node, request: Request) -> Answer:
+    """Accept the local copy as complete. A node that is still copying is not ready, and so refuses this."""
+    check_ready(node)
+    was_incomplete = node.replica.is_incomplete
+    if (refused := await node.declare_complete()) is not None:
+        raise ProblemError(Problem[refused.reason.name], refused.detail)
+    return json_answer({"node": node.settings.node, "was_incomplete": was_incomplete})
+
+
+async def leave(node: Node, request: Request, query: Query) -> Answer:
+    """Hand this node's writes over, and report how many are unreplicated. Its process ends afterwards."""
+    drain_s = read_seconds(query, DRAIN, default=None, at_most=DRAIN_S_MAX)
+    if drain_s is not None and (
+        count := await wait_for_backlog(node, drain_s, lambda: request.connection.is_lost)
+    ):
+        raise ProblemError(
+            Problem.NOT_DRAINED,
+            f"{node.settings.node} keeps running with up to {count:,} of its writes unreplicated",
+        )
+    node.ask_to_stop()
+    answer: dict[str, Json] = {"leaving": node.settings.node}
+    if node.stops_when_asked:
+        await node.drain()
+        answer["unreplicated"] = node.unreplicated_count
+        answer["has_data_dir"] = node.settings.data_dir is not None
+        answer["is_last"] = all(
+            status.is_self or status.state == "left" or STOPPING in status.member.troubles
+            for status in node.replica.members(node.now())
+        )
+    return json_answer(answer, status=202)
+
+
+async def tags(node: Node, request: Request) -> Answer:
+    """Replace the tags of this node."""
+    check_ready(node)
+    body = await read_body(
+        request, problem=Problem.BAD_TAGS, limit="tags_bytes_max", bytes_max=TAGS_BYTES_MAX
+    )
+    try:
+        document = json.loads(body)
+    except (ValueError, RecursionError):
+        raise ProblemError(Problem.BAD_TAGS, "the body is not valid JSON") from None
+    if not isinstance(document, dict) or not all(isinstance(value, str) for value in document.values()):
+        raise ProblemError(Problem.BAD_TAGS, "the body must be a JSON object with string values")
+    try:
+        node.set_tags(tuple(sorted(document.items())))
+    except EncodingError as error:
+        raise ProblemError(Problem.BAD_TAGS, str(error)) from None
+    return json_answer({"tags": document})
+
+
+def _root_json(root: MemberRoot, troubles: tuple[str, ...], link_trouble: str, silent_ms: int) -> Json:
+    return {
+        "name": root.name,
+        "replica": format_id(root.replica),
+        "state": root.state,
+        "troubles": list(troubles),
+        "link_trouble": link_trouble,
+        "silent_ms": silent_ms,
+        "root": root.root,
+        "entries": root.entry_count,
+        "clock_hash": root.clock_hash,
+    }

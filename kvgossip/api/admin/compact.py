@@ -1,0 +1,32 @@
+"""``/v1/compact``: give the space of deleted and overwritten values on this node back to its disk.
+
+POST begins a compaction and answers at once, because a large one takes minutes. GET shows whether it has
+ended, and what it has freed.
+"""
+
+from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json, json_answer
+from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
+
+
+async def post(node: Node, request: Request) -> Answer:
+    check_ready(node)
+    return json_answer({"number": node.compactor.ask()}, status=202)
+
+
+async def get(node: Node, request: Request) -> Answer:
+    check_ready(node)
+    compactor, last = node.compactor, node.compactor.last
+    shown: Json = None
+    if last is not None:
+        shown = {
+            "number": last.number,
+            "freed_bytes": last.freed_bytes,
+            "disk_bytes": last.disk_bytes,
+            "duration_s": round(last.duration_s, 3),
+            "error": last.error,
+        }
+    return json_answer(
+        {"running": compactor.is_running, "garbage_bytes": compactor.garbage_bytes, "last": shown}
+    )

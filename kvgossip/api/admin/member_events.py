@@ -1,0 +1,83 @@
+"""``/v1/cluster/events`` and ``/gossip/on-…``: what happens among the members, as server-sent events.
+
+    event: down
+    data: {"kind": "down", "name": "n2", …}
+
+A stream begins with a comment, so that the client knows at once that it is connected, and sends further ones
+while nothing happens. Events are not repeated: a client that was away reads ``/v1/cluster/members`` once it
+is connected again. The last event is ``end``, with the reason: the node stops, the client did not keep up, or
+its account has lost the right to see this.
+
+Source: WHATWG HTML, "Server-sent events".
+"""
+
+import json
+from functools import partial
+
+from kvgossip.api.access import permit_of
+from kvgossip.api.admin.member_json import event_json
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Json, Response
+from kvgossip.api.streaming_response import EVENTS_MEDIA, RETRY, Stream, coming_back
+from kvgossip.runtime.member_feed import LISTENERS_MAX, EndReason, MemberEventKind
+from kvgossip.runtime.node import Node
+from kvgossip.service.caller import check_ready
+
+KEEP_ALIVE_S = 15.0
+"""Below the time-out of the usual proxies, and of the command line."""
+_NOTHING_NEW = b": nothing new\n\n"
+
+
+class EventStream:
+    """The handler of one path: a stream of the events of some kinds."""
+
+    def __init__(self, *kinds: MemberEventKind) -> None:
+        self._kinds = frozenset(kinds)
+
+    async def __call__(self, node: Node, request: Request) -> Response:
+        feed = node.member_feed
+        with coming_back(request):
+            check_ready(node)
+            if feed.is_full:
+                raise ProblemError(
+                    Problem.TOO_MANY_LISTENERS,
+                    f"the limit of {LISTENERS_MAX} event streams has been reached; close some, or try"
+                    " another node",
+                )
+        stream = Stream(node, 200, {"Content-Type": EVENTS_MEDIA, "Cache-Control": "no-store"})
+        if request.method == "HEAD":
+            await stream.prepare(request)
+            return stream
+        listener = feed.listen(self._kinds)
+        permit_of(request).on_loss(partial(listener.end, EndReason.FORBIDDEN))
+        try:
+            stream.force_close()  # the connection ends with the stream
+            await stream.prepare(request)
+            await stream.write(b": listening\n" + RETRY)
+            while not listener.is_over:
+                event = await listener.next(KEEP_ALIVE_S)
+                if event is not None:
+                    document = event_json(event)
+                    assert isinstance(document, dict)
+                    await stream.write(_encode(str(document["kind"]), document))
+                elif listener.ended is None:
+                    await stream.write(_NOTHING_NEW)
+            assert listener.ended is not None
+            await stream.write(_encode("end", {"kind": "end", "reason": listener.ended.value}))
+            await stream.write_eof()
+        finally:
+            feed.unlisten(listener)
+        return stream
+
+
+def _encode(kind: str, document: Json) -> bytes:
+    """One event. Its JSON is one line: line breaks occur only in strings, where they are escaped."""
+    return f"event: {kind}\ndata: {json.dumps(document)}\n\n".encode()
+
+
+every = EventStream(*MemberEventKind)
+on_join = EventStream(MemberEventKind.JOIN)
+on_alive = EventStream(MemberEventKind.ALIVE)
+on_dead = EventStream(MemberEventKind.DOWN)
+on_change = EventStream(MemberEventKind.CHANGE)

@@ -1,0 +1,78 @@
+"""The JSON of a member, the same in listings, samples and events."""
+
+from kvgossip.api.http.response import Json
+from kvgossip.model.aggregate import METRICS
+from kvgossip.model.ids import Address, format_id
+from kvgossip.model.member import Member
+from kvgossip.node.interface.effects import MemberEvent
+from kvgossip.node.interface.status import MemberStatus
+from kvgossip.runtime.member_feed import kind_of
+from kvgossip.runtime.transport.transport import LinkState
+
+PHI_DIGITS = 2
+NO_LINK = LinkState()
+
+
+def status_json(
+    status: MemberStatus, link_round_trip_s: float | None = None, link: LinkState = NO_LINK
+) -> dict[str, Json]:
+    """What a member says about itself, and what this node knows about it.
+
+    ``link_round_trip_s`` is the round trip of the open link to it, as the kernel measured it.
+    """
+    return {
+        **member_json(status.member),
+        "state": status.state,
+        "incarnation": status.incarnation,
+        "is_self": status.is_self,
+        "replaced_by": None if status.replaced_by is None else format_id(status.replaced_by),
+        "phi": round(status.phi, PHI_DIGITS),
+        "round_trip_ms": status.round_trip_ms,
+        "link_round_trip_ms": None if link_round_trip_s is None else round(link_round_trip_s * 1_000, 3),
+        "heard_ms_ago": status.heard_ms_ago,
+        "is_linked": None if status.is_self else link.is_open,
+        "link_trouble": link.trouble,
+        "link_compression": ("deflate" if link.is_compressed else "none") if link.is_open else None,
+        "link_congestion_control": link.congestion_control,
+        "link_bbr_refused": link.bbr_refused,
+    }
+
+
+def statuses_json(
+    statuses: list[MemberStatus], round_trips_s: dict[Address, float], links: dict[Address, LinkState]
+) -> Json:
+    def shown(status: MemberStatus) -> Json:
+        peer = status.member.peer
+        return status_json(status, round_trips_s.get(peer), links.get(peer, NO_LINK))
+
+    return {"members": [shown(status) for status in statuses]}
+
+
+def event_json(event: MemberEvent) -> Json:
+    return {
+        "kind": kind_of(event).value,
+        **member_json(event.member),
+        "state": event.standing.state.name.lower(),
+        "incarnation": event.standing.incarnation,
+    }
+
+
+def member_json(member: Member) -> dict[str, Json]:
+    """What a member says about itself. If it has ``troubles``, it is alive but cannot serve: a zombie."""
+    return {
+        "name": member.name,
+        "replica": format_id(member.replica),
+        "generation": member.generation,
+        "zone": member.zone,
+        "tags": dict(member.tags),
+        "is_fit": member.is_fit,
+        "troubles": list(member.troubles),
+        "load": {name: getattr(member.load, name) for name in METRICS},
+        "root": f"{member.root:032x}",
+        "entries": member.entries,
+        "staleness_ms": member.staleness_ms,
+        "peer": member.peer,
+        "api": member.api,
+        "software": member.software,
+        "wire_version": member.features,
+    }

@@ -1,0 +1,398 @@
+"""``/metrics``: what a node counts and measures, for Prometheus.
+
+Values are read from the node at each scrape; nothing is stored here. Labels are kinds, states, causes and
+peers, never keys, so the number of series is bounded by the number of members. docs/OBSERVABILITY.md lists
+every name, and a test compares it with a running node.
+"""
+
+import platform
+import time
+from collections import Counter
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from functools import partial
+
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    InfoMetricFamily,
+    Metric,
+)
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector, CollectorRegistry
+
+from kvgossip.api.admin.lag import lag_gauges
+from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
+from kvgossip.model.member import DATA_INCOMPLETE, STARTING, STOPPING
+from kvgossip.node.health import CLOCK_WRONG
+from kvgossip.node.interface.results import Refusal
+from kvgossip.node.interface.status import MemberStatus, Status
+from kvgossip.node.traffic_stats import KINDS
+from kvgossip.runtime.addresses.seed_status import SeedState
+from kvgossip.runtime.node import Node
+from kvgossip.runtime.telemetry.histogram import Histogram
+from kvgossip.runtime.telemetry.metrics import Measures
+from kvgossip.runtime.telemetry.resource_usage import DISK_FULL, LOOP_STALLED, resident_bytes
+from kvgossip.security.auth.authenticator import Guard
+from kvgossip.security.auth.authenticator import Refusal as Refused
+from kvgossip.store.rocks.limits import free_bytes
+
+PREFIX = "kvgossip_"
+PRESENT_STATES = ("alive", "suspect")
+MEMBER_STATES = (*PRESENT_STATES, "down", "left")
+TROUBLES = (
+    *(DISK_FULL, Refusal.DISK_FAILED.value, Refusal.READ_ONLY.value),
+    *(CLOCK_WRONG, LOOP_STALLED, STARTING, DATA_INCOMPLETE, STOPPING),
+)
+"""Those that a node may have. Each has a series, so that an alert can ask for one."""
+ROOT_DIGITS = 12
+"""The hexadecimal digits that a float holds exactly."""
+
+_COUNTERS = {
+    "rumors_sent": "Updates sent to peers by gossip.",
+    "rumors_useful": "Updates sent by gossip that the peer did not have yet.",
+    "rumors_spared": "Updates not forwarded because their origin confirmed delivery to all peers.",
+    "rumors_removed": "Updates no longer gossiped: known to enough peers, overwritten or abandoned.",
+    "entries_by_rumor": "New entries received from peers by gossip.",
+    "entries_by_exchange": "New entries received from peers by anti-entropy repair.",
+    "entries_refused": "Entries from peers that could not be merged.",
+    "exchanges_completed": "Anti-entropy rounds started by this node that resolved every difference.",
+    "exchanges_broken": "Anti-entropy rounds started by this node that were aborted.",
+    "exchanges_put_off": "Anti-entropy rounds started by this node that were deferred by a busy node.",
+    "frames_refused": "Frames from peers that violated the protocol.",
+    "frames_before_hello": "Frames received from a peer before its hello message.",
+    "frames_dropped": "Outgoing frames dropped because the queue was full or there was no link.",
+    "frames_malformed": "WebSocket frames from peers that were too large, not binary or badly compressed.",
+    "frame_bytes_saved": "Bytes that compression saved in frames sent to peers.",
+    "sends_failed": "Times the transport reported dropping frames for a peer.",
+    "links_silent": "Links closed because the peer stopped responding.",
+    "dials": "Attempts to open a link to a peer.",
+    "openings_failed": "Connections to the peer port that did not complete the handshake.",
+    "probes_sent": "Failure detector probes sent to peers.",
+    "probes_failed": "Probes that got no response, either directly or through other peers.",
+    "suspicions": "Times this node started to suspect that a peer had failed.",
+    "suspicions_refuted": "Times this node refuted a claim that it had failed.",
+    "members_refused": "Records of new members rejected because the member table was full.",
+    "stamps_ahead": "Timestamps from peers that were further ahead than the clock drift limit.",
+    "stamps_given_up": "Times this node discarded its highest timestamp for exceeding the drift limit.",
+    "recounts": "Completed verifications of the Merkle tree against the stored rows.",
+    "recount_differences": "Merkle tree leaves that did not match their rows and were corrected.",
+    "corrupt_rows": "Reads that found a corrupt row.",
+    "reads_failed": "Reads that failed with a disk error, although the row may be intact.",
+    "internal_errors": "Unexpected internal errors, which indicate a bug.",
+    "history_records": "Writes at this node that were recorded in the history.",
+    "history_unrecorded": "Writes at this node that a history policy covers, but that could not be recorded.",
+    "history_trimmed": "History records that this node removed because their key had too many versions.",
+    "nx_writes_lost": "NX writes of Redis clients that lost against an NX write at another node.",
+    "read_cache_hits": "Reads that were answered from the cache. They also count as requests.",
+    "loop_stalls": "Times the event loop was blocked for more than a second.",
+    "compactions": "Successful compactions, whether automatic or started by `kvgossip compact`.",
+    "compaction_freed_bytes": "Disk space freed by compactions.",
+}
+"""Counters of ``Node.counters`` that become metrics. Their names end in ``_total`` there."""
+
+
+class NodeCollector(Collector):
+    """Reads one node at each scrape."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def collect(self) -> Iterable[Metric]:
+        status, counters = self._node.replica.status(), self._node.counters()
+        yield _build_info(status)
+        yield from self._state(status)
+        yield from (_gauge(*gauge) for gauge in lag_gauges(self._node.replica.lag(self._node.now())))
+        for name, help_text in _COUNTERS.items():
+            yield CounterMetricFamily(PREFIX + name, help_text, value=counters.get(name, 0))
+        yield from _traffic(counters)
+        yield from self._certificates()
+        yield _gauge(
+            "unencrypted_links",
+            "Open links to peers that are not encrypted.",
+            len(self._node.unencrypted_links()),
+        )
+        yield _gauge("read_cache_bytes", "Memory used by cached responses.", self._node.read_cache.size_bytes)
+        yield from self._seeds()
+        yield from self._members()
+        measures = self._node.measures
+        yield _writes(measures.writes)
+        yield _requests(measures.requests)
+        yield from _redis(measures)
+        yield _accounts_refused(self._node.guard)
+        yield _histogram(
+            "replication_lag_seconds",
+            "Time from a write's timestamp on another node until it is visible on this one.",
+            measures.replication_lag,
+        )
+        yield _histogram(
+            "commit_duration_seconds",
+            "Time to append a batch to the write-ahead log and sync it to disk.",
+            measures.commit_duration,
+        )
+        yield _histogram(
+            "loop_lag_seconds",
+            "Delay between a timer's deadline and the moment the event loop ran it.",
+            measures.loop_lag,
+        )
+
+    def _state(self, status: Status) -> Iterable[Metric]:
+        node = self._node
+        yield _gauge("ready", "1 if the node is ready to serve clients.", int(node.is_ready))
+        is_read_only = status.read_only_because is not None
+        yield _gauge(
+            "read_only",
+            "1 if the node currently rejects all writes, or all writes except deletes.",
+            int(is_read_only),
+        )
+        yield _troubles(node.replica.troubles)
+        yield _gauge(
+            "last_backup_timestamp_seconds",
+            "Unix time of the last successful backup from this node; 0 if there is none.",
+            (node.replica.last_backup_ms or 0) / 1_000,
+        )
+        yield _gauge(
+            "entries",
+            "Stored entries, including history records, tombstones and expired values.",
+            status.entry_count,
+        )
+        if status.census is not None:
+            census = status.census
+            yield _gauge("keys", "Keys that have a value, as of the last background scan.", census.key_count)
+            yield _gauge(
+                "tombstones",
+                "Tombstones of deleted keys, as of the last background scan.",
+                census.tombstone_count,
+            )
+            yield _gauge(
+                "siblings",
+                "Values in keys that have concurrent values, as of the last background scan.",
+                census.sibling_count,
+            )
+        retirement = node.replica.retirement()
+        yield _gauge("forgets", "Always 1: tombstone garbage collection is enabled.", 1)
+        yield _gauge(
+            "tombstones_waiting",
+            "Tombstones and expired values that are waiting for garbage collection.",
+            retirement.waiting_count,
+        )
+        yield _gauge(
+            "oldest_tombstone_timestamp_seconds",
+            "Unix time of the oldest tombstone awaiting garbage collection; 0 if there is none.",
+            (retirement.oldest_ms or 0) / 1_000,
+        )
+        yield _gauge(
+            "root",
+            "First 48 bits of the Merkle root hash; equal on nodes that hold the same data.",
+            int(status.root[:ROOT_DIGITS], 16),
+        )
+        yield from self._resources()
+        yield _gauge(
+            "clock_holes",
+            "Gaps in the node's version vector, caused by writes that it has not received yet.",
+            status.clock.hole_count(),
+        )
+        yield _gauge(
+            "rumors_hot", "Updates that are currently being gossiped to peers.", status.hot_rumor_count
+        )
+        yield _gauge(
+            "clock_correction_seconds",
+            "Correction applied to this node's wall clock because most peers disagree with it.",
+            status.clock_correction_ms / 1_000,
+        )
+
+    def _resources(self) -> Iterable[Metric]:
+        with suppress(OSError):  # known on Linux only
+            yield _gauge("resident_memory_bytes", "Resident memory of the process.", resident_bytes())
+        data_dir = self._node.settings.data_dir
+        if data_dir is not None:
+            with suppress(OSError):
+                yield _gauge(
+                    "disk_free_bytes",
+                    "Free space on the file system of the data directory.",
+                    free_bytes(data_dir),
+                )
+            yield _gauge(
+                "garbage_bytes",
+                "Estimated size of deleted and overwritten values that a compaction would free.",
+                self._node.compactor.garbage_bytes,
+            )
+
+    def _certificates(self) -> Iterable[Metric]:
+        terms = self._node.certificate_terms()
+        remaining = [(port, ends_s - time.time()) for port, _, ends_s in terms]
+        yield _gauges(
+            "certificate_remaining_seconds",
+            "Time until the port's TLS certificate expires.",
+            "port",
+            remaining,
+        )
+        lifetimes = [(port, ends_s - begins_s) for port, begins_s, ends_s in terms]
+        yield _gauges(
+            "certificate_lifetime_seconds",
+            "Total validity period of the port's TLS certificate.",
+            "port",
+            lifetimes,
+        )
+        yield _gauges(
+            "files_refused",
+            "1 while a changed file cannot be loaded and its previous contents stay in effect.",
+            "kind",
+            self._node.refused_files().items(),
+        )
+
+    def _seeds(self) -> Iterable[Metric]:
+        has_joined = int(self._node.has_joined)
+        yield _gauge(
+            "joined",
+            "1 unless the node has seeds and none has accepted it, or most peers reject it.",
+            has_joined,
+        )
+        by_state = Counter(seed.answer.state for seed in self._node.seeds())
+        counts = [(state, by_state[state]) for state in SeedState]
+        yield _gauges("seeds", "Seeds by the result of the last connection attempt.", "state", counts)
+
+    def _members(self) -> Iterable[Metric]:
+        members = self._node.replica.members(self._node.now())
+        by_state = Counter(member.state for member in members)
+        counts = [(state, by_state[state]) for state in dict.fromkeys((*MEMBER_STATES, *sorted(by_state)))]
+        yield _gauges("members", "Cluster members by state, including this node.", "state", counts)
+        unfit = sum(m.state in PRESENT_STATES and not m.member.is_fit for m in members)
+        yield _gauge("members_unfit", "Live members that are unable to serve, including this node.", unfit)
+        yield from _judged(members)
+        offsets = [
+            (member.member.peer, offset_ms / 1_000)
+            for member in members
+            if (offset_ms := self._node.replica.clock_offset_ms(member.member.replica)) is not None
+        ]
+        yield _gauges(
+            "peer_clock_offset_seconds",
+            "How far the peer's uncorrected wall clock is ahead of this node's.",
+            "peer",
+            offsets,
+        )
+        round_trips = sorted(self._node.round_trips_s().items())
+        yield _gauges(
+            "peer_round_trip_seconds", "TCP round-trip time of each open link.", "peer", round_trips
+        )
+
+
+def _judged(members: list[MemberStatus]) -> Iterable[Metric]:
+    """What the failure detector has measured for the members that are alive or suspect."""
+    present = [status for status in members if status.state in PRESENT_STATES and not status.is_self]
+    yield _gauges(
+        "peer_phi",
+        "Phi accrual suspicion level; at 8, the peer's silence has a probability of 1e-8.",
+        "peer",
+        [(status.member.peer, status.phi) for status in present],
+    )
+    probed = [(s.member.peer, s.round_trip_ms / 1_000) for s in present if s.round_trip_ms is not None]
+    yield _gauges("peer_probe_seconds", "Round-trip time of the last successful probe.", "peer", probed)
+
+
+async def get(node: Node, request: Request) -> Answer:
+    """The metrics in the format that the client accepts: not every one reads the latest."""
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(NodeCollector(node))
+    encode, content_type = choose_encoder(",".join(request.headers.getall("Accept", [])))
+    return Answer(200, {"Content-Type": content_type, "Vary": "Accept"}, encode(registry))
+
+
+def _troubles(present: Collection[str]) -> Metric:
+    states = [(trouble, trouble in present) for trouble in sorted({*TROUBLES, *present})]
+    return _gauges("trouble", "1 for each health problem that the node currently has.", "kind", states)
+
+
+def _build_info(status: Status) -> Metric:
+    labels = {"version": status.software, "python": platform.python_version()}
+    return InfoMetricFamily(
+        PREFIX + "build", "The kvgossip version and the Python version of this node.", labels
+    )
+
+
+def _traffic(counters: dict[str, int]) -> Iterable[Metric]:
+    """Payload between peers by kind of message; ``kind="exchange"`` is what anti-entropy costs."""
+    for unit in ("bytes", "messages"):
+        family = CounterMetricFamily(
+            f"{PREFIX}peer_{unit}",
+            f"Payload {unit} exchanged with peers, by message kind and direction.",
+            labels=["kind", "direction"],
+        )
+        for kind in sorted({*KINDS.values(), "exchange"}):
+            for direction in ("sent", "received"):
+                family.add_metric([kind, direction], counters[f"{kind}_{unit}_{direction}"])
+        yield family
+    yield _counters(
+        "cross_zone_bytes",
+        "Payload bytes exchanged with peers in other zones, before compression.",
+        "direction",
+        [(direction, counters[f"cross_zone_bytes_{direction}"]) for direction in ("sent", "received")],
+    )
+
+
+def _writes(ended: Counter[str]) -> Metric:
+    """Has every result from the start, so that the first refusal already counts as an increase."""
+    results = ("written", *(refusal.value for refusal in Refusal))
+    return _counters("writes", "Client writes by result.", "result", [(one, ended[one]) for one in results])
+
+
+def _redis(measures: Measures) -> Iterable[Metric]:
+    connections = measures.redis_connections
+    yield _gauge(
+        "redis_connections",
+        "Open connections to the Redis port.",
+        connections["accepted"] - connections["closed"],
+    )
+    yield CounterMetricFamily(
+        PREFIX + "redis_connections_rejected",
+        "Connections to the Redis port that were rejected because there were too many.",
+        value=connections["rejected"],
+    )
+    commands, errors = sorted(measures.redis_commands.items()), sorted(measures.redis_errors.items())
+    yield _counters("redis_commands", "Commands of Redis clients by name.", "command", commands)
+    yield _counters("redis_errors", "Error replies to Redis clients by code.", "code", errors)
+
+
+def _requests(ended: Counter[tuple[str, str, int]]) -> Metric:
+    family = CounterMetricFamily(
+        PREFIX + "requests",
+        "Client requests by endpoint, method and status. The path label omits the key.",
+        labels=["path", "method", "status"],
+    )
+    for (path, method, status), count in sorted(ended.items()):
+        family.add_metric([path, method, str(status)], count)
+    return family
+
+
+def _accounts_refused(guard: Guard | None) -> Metric:
+    counts = [(reason, 0 if guard is None else guard.refused[reason]) for reason in Refused]
+    return _counters("accounts_refused", "Requests that failed authentication, by reason.", "kind", counts)
+
+
+def _gauge(name: str, help_text: str, value: float) -> Metric:
+    return GaugeMetricFamily(PREFIX + name, help_text, value=value)
+
+
+def _by_label(
+    kind: type[GaugeMetricFamily | CounterMetricFamily],
+    name: str,
+    help_text: str,
+    label: str,
+    values: Iterable[tuple[str, float]],
+) -> Metric:
+    """A metric with one label, and a series for each of its values."""
+    family = kind(PREFIX + name, help_text, labels=[label])
+    for text, value in values:
+        family.add_metric([text], value)
+    return family
+
+
+_gauges, _counters = partial(_by_label, GaugeMetricFamily), partial(_by_label, CounterMetricFamily)
+
+
+def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:
+    return HistogramMetricFamily(
+        PREFIX + name, help_text, buckets=histogram.cumulated(), sum_value=histogram.sum
+    )

@@ -1,0 +1,122 @@
+"""``/v1/status``: what this node holds and knows, as of its last commit."""
+
+from contextlib import suppress
+
+from kvgossip.api.admin.gc import retirement_json
+from kvgossip.api.admin.lag import lag_json
+from kvgossip.api.admin.seed_json import joined_json
+from kvgossip.api.http.cors import READING
+from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, Json, json_answer
+from kvgossip.errors import CorruptRowError, StoreError
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.ids import Key, Kind, format_id
+from kvgossip.runtime.node import Node
+from kvgossip.service.caller import why_not_ready
+
+_DATA_PATHS = ("/v1/kv", "/v1/mv", "/v1/set", "/v1/map", "/v1/keys", "/v1/batch")
+
+
+async def get(node: Node, request: Request) -> Answer:
+    status = node.replica.status()
+    return json_answer(
+        {
+            "node": status.name,
+            "cluster": status.cluster,
+            "cluster_id": status.cluster_id,
+            "software": status.software,
+            "replica": format_id(status.replica),
+            "generation": status.generation,
+            "start_number": format_id(status.start_number),
+            "is_ready": node.is_ready,
+            "not_ready_because": why_not_ready(node),
+            "troubles": list(node.replica.troubles),
+            "read_only_because": status.read_only_because,
+            "incomplete_because": node.why_incomplete,
+            **joined_json(node),
+            "members": _members_json(node),
+            "unencrypted_links": list(node.unencrypted_links()),
+            "bbr_refused_because": node.why_bbr_refused(),
+            "root": status.root,
+            "entries": status.entry_count,
+            "keys": _key_count(node, status.entry_count),
+            "staleness_ms": node.replica.staleness_ms(node.now()),
+            "lag": lag_json(node.replica.lag(node.now())),
+            "hot_rumors": status.hot_rumor_count,
+            "retirement": retirement_json(node),
+            "clock": _clock_json(status.clock),
+            "clock_holes": status.clock.hole_count(),
+            "clock_correction_ms": status.clock_correction_ms,
+            "last_backup": _backup_json(node.replica.last_backup_ms),
+            "certificates": [
+                {"port": port, "ends_ms": round(ends_s * 1_000)}
+                for port, _, ends_s in node.certificate_terms()
+            ],
+            **_place_json(node),
+            "requests": _requests_json(node),
+            "counters": dict(sorted(node.counters().items())),
+        }
+    )
+
+
+def _key_count(node: Node, entry_count: int) -> int | None:
+    """The number of kv and mv keys; None if there are other entries too, so that only a scan can tell."""
+    with suppress(CorruptRowError, StoreError):
+        if not node.replica.scan_bytes(Key(bytes([Kind.MV + 1])), Key(b"\xff"), rows_max=1, bytes_max=1):
+            return entry_count - node.replica.retirement().waiting_count
+    return None
+
+
+def _members_json(node: Node) -> Json:
+    """The members that have not left, by state. Earlier instances of live members are listed apart."""
+    awaited = [status for status in node.replica.members(node.now()) if status.state != "left"]
+    current = [status for status in awaited if status.replaced_by is None]
+    return {
+        "count": len(current),
+        "alive": sum(status.state == "alive" for status in current),
+        "suspect": [status.member.name for status in current if status.state == "suspect"],
+        "down": [status.member.name for status in current if status.state == "down"],
+        "replaced": [status.member.name for status in awaited if status.replaced_by is not None],
+        "has_majority": node.replica.has_majority,
+    }
+
+
+def _requests_json(node: Node) -> Json:
+    """Requests for data since the start. Monitoring is left out, so that it does not measure itself."""
+    reads = writes = errors = 0
+    for (path, method, status), count in node.measures.requests.items():
+        if path.startswith(_DATA_PATHS):
+            reads += count if method in READING else 0
+            writes += 0 if method in READING else count
+            errors += count if status >= 500 else 0
+    return {"reads": reads, "writes": writes, "errors": errors}
+
+
+def _backup_json(taken_ms: int | None) -> Json:
+    """None if this node has taken none."""
+    return None if taken_ms is None else {"taken_ms": taken_ms}
+
+
+def _place_json(node: Node) -> dict[str, Json]:
+    """Where the node is, and what keeps strangers out: what `kvgossip invite` must know."""
+    settings = node.settings
+    guards = (
+        ("secret", settings.secret_file),
+        ("tls-ca", settings.tls_ca),
+        ("accounts", settings.accounts),
+    )
+    return {
+        "data_dir": None if settings.data_dir is None else str(settings.data_dir.absolute()),
+        "data_dir_inode": node.data_dir_inode,
+        "peer": node.replica.members(node.now())[0].member.peer,
+        "peer_listen": str(node.peer_bound),
+        "protected_by": [name for name, given in guards if given is not None],
+    }
+
+
+def _clock_json(clock: NodeClock) -> Json:
+    """The ranges of counters that are covered, by replica; both ends are inclusive."""
+    return {
+        format_id(replica): [[first, last] for first, last in clock.ranges[replica]]
+        for replica in sorted(clock.ranges)
+    }

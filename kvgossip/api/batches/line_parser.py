@@ -1,0 +1,213 @@
+"""From the bytes of a line to what it asks for; and if they ask for nothing, why.
+
+msgspec parses a line and checks it against the classes of ``api/batches/operation.py``, or if it has no
+``op``, against that of ``api/batches/shorthand_line.py``. If it refuses the line, ``explain`` finds out what
+is wrong with it.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from difflib import get_close_matches
+
+import msgspec
+
+from kvgossip.api.batches.operation import (
+    Add,
+    Changing,
+    Delete,
+    Get,
+    Put,
+    Touch,
+    checked_amount,
+    checked_expiry,
+    ttl_text,
+)
+from kvgossip.api.batches.shorthand_line import ReturnedLine, as_put
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.service.errors import OperationError
+from kvgossip.service.validation import parse_ttl_ms
+
+_decode: Callable[[bytes], Get | Changing] = msgspec.json.Decoder(Get | Changing).decode
+_decode_returned: Callable[[bytes], ReturnedLine] = msgspec.json.Decoder(ReturnedLine).decode
+UNREADABLE = (msgspec.MsgspecError, ValueError, RecursionError)
+_OPERATIONS = {"get": Get, "put": Put, "delete": Delete, "add": Add, "touch": Touch}
+_OPS = "put, get, delete, add or touch"
+_NO_OP = f"op is missing; it must be {_OPS}, and is optional only on a line with a value"
+_SEVERAL_OBJECTS = (
+    "the line contains several JSON objects; if you sent a file with curl -d, which strips newlines, use"
+    " --data-binary @file instead"
+)
+_A_LIST = (
+    "a batch must be JSON Lines, not a JSON array; put each object on its own line without commas, or use"
+    " kvgossip import"
+)
+_OF_CONSUL = (
+    "flags is a Consul field; remove it and rename Consul's base64-encoded value to value_base64, or load"
+    " the output of consul kv export with kvgossip import"
+)
+_NO_OBJECT = "the line is not a UTF-8 encoded JSON object"
+_ELEMENTS_MAX = 50_000
+
+
+class _Single(msgspec.Struct):
+    """A returned line with at most one value. Its other fields are skipped."""
+
+    values: tuple[msgspec.Raw] | None = None
+    siblings: int | tuple[msgspec.Raw] | None = None
+
+
+_decode_single = msgspec.json.Decoder(_Single).decode
+
+
+def read_operation(raw: bytes) -> Get | Changing:
+    """Parse a line. Raises one of ``UNREADABLE``; ``explain`` then says why."""
+    try:
+        return _decode(raw)
+    except msgspec.ValidationError:
+        if _is_intricate(raw):
+            _decode_single(raw)  # raises at a second value, before the rest is parsed
+        return as_put(_decode_returned(raw))
+
+
+def is_session(raw: bytes) -> bool:
+    """True for what JSON lines end with that belong to a session: it is no operation."""
+    if _is_intricate(raw):
+        return False
+    try:
+        fields = json.loads(raw)
+    except (ValueError, RecursionError):
+        return False
+    return isinstance(fields, dict) and fields.keys() == {"session"}
+
+
+def explain(raw: bytes) -> tuple[str | None, Exception]:
+    """What is wrong with a line that is not an operation, and its key if it has one."""
+    if _is_intricate(raw):
+        return _find_name(raw), ProblemError(Problem.BAD_LINE, _explain_intricate(raw))
+    try:
+        fields = json.loads(raw.decode())
+    except (ValueError, RecursionError):
+        return None, ProblemError(Problem.BAD_LINE, _explain_text(raw))
+    if not isinstance(fields, dict):
+        return None, ProblemError(Problem.BAD_LINE, _A_LIST if isinstance(fields, list) else _NO_OBJECT)
+    name = fields.get("key")
+    name = name if isinstance(name, str) and _is_text(name) else None
+    try:
+        if "op" not in fields:
+            _check_values(fields)
+        _check_fields(fields)
+    except (ProblemError, OperationError) as error:
+        return name, error
+    has_list = "values" in fields or "siblings" in fields
+    detail = (
+        "values and siblings must have the format that a get or a listing returns"
+        if has_list
+        else "the line is malformed"
+    )
+    return name, ProblemError(Problem.BAD_LINE, detail)
+
+
+def _is_intricate(raw: bytes) -> bool:
+    """True if a line may have so many elements that parsing all of them would stall the node."""
+    return len(raw) > _ELEMENTS_MAX and raw.count(b",") + raw.count(b"[") > _ELEMENTS_MAX
+
+
+class _Named(msgspec.Struct):
+    key: str | None = None
+
+
+def _find_name(raw: bytes) -> str | None:
+    """The key of a line. Its other fields are skipped, which is cheap."""
+    try:
+        return msgspec.json.decode(raw, type=_Named).key
+    except UNREADABLE:
+        return None
+
+
+def _explain_intricate(raw: bytes) -> str:
+    """Why such a line is no operation, in the words of the parser that has stopped at its first fault."""
+    if raw.lstrip().startswith(b"["):
+        return _A_LIST
+    try:
+        _decode(raw)
+    except UNREADABLE as error:
+        is_followed = "trailing characters" in str(error) or raw.count(b"}{") > 1
+        return _SEVERAL_OBJECTS if is_followed else f"the line is malformed ({str(error)[:200]})"
+    return _NO_OBJECT
+
+
+def _explain_text(raw: bytes) -> str:
+    """Why a line is not JSON."""
+    if b"\0" in raw:
+        return "the line contains zero bytes and may be UTF-16; save the file as UTF-8"
+    try:
+        _, end = json.JSONDecoder().raw_decode(raw.decode().lstrip())
+    except (ValueError, RecursionError):
+        end = 0
+    rest = raw.decode(errors="replace").lstrip()[end:].lstrip() if end else ""
+    if rest.startswith("{"):
+        return _SEVERAL_OBJECTS
+    return _A_LIST if rest.startswith(",") or raw.lstrip().startswith(b"[") else _NO_OBJECT
+
+
+def _check_values(fields: Mapping[str, object]) -> None:
+    """Raise ``ProblemError`` if a line without ``op`` does not have one value."""
+    values = fields.get("values", fields.get("siblings"))
+    if isinstance(values, list) and len(values) > 1:
+        raise ProblemError(
+            Problem.BAD_LINE,
+            f"the key has {len(values)} values, but a put stores only one; to resolve the conflict, send the"
+            " merged value as value with this context, or to keep all values, send each on its own line"
+            " without a context",
+        )
+    if not values and not {"value", "value_base64", "member"} & fields.keys():
+        raise ProblemError(Problem.BAD_LINE, _NO_OP)
+
+
+def _check_fields(fields: Mapping[str, object]) -> None:
+    """Raises ``ProblemError`` for the first field that is wrong."""
+    operation = _OPERATIONS.get(str(fields.get("op", "put")))
+    if operation is None:
+        raise ProblemError(Problem.BAD_LINE, f"op must be {_OPS}")
+    known = ("op", *operation.__struct_encode_fields__)
+    without_meaning = () if "op" in fields else ReturnedLine.__struct_encode_fields__
+    for name, field in fields.items():
+        if name not in known:
+            if name in without_meaning:
+                continue
+            if name == "flags":
+                raise ProblemError(Problem.BAD_LINE, _OF_CONSUL)
+            meant = get_close_matches(name[:100], known, 1)
+            hint = f"did you mean {meant[0]!r}?" if meant else f"the valid fields are {', '.join(known)}"
+            what = fields.get("op", "a line without op")
+            raise ProblemError(Problem.BAD_LINE, f"{what} has no field {name[:100]!r}; {hint}")
+        if name == "ttl":
+            if field != "never" or operation is not Touch:
+                parse_ttl_ms(ttl_text(field))
+        elif name == "add":
+            checked_amount(field)
+        elif name == "expires_ms":
+            checked_expiry(field)
+        elif not isinstance(field, str):
+            raise ProblemError(Problem.BAD_LINE, f"{name} must be a string")
+        elif not _is_text(field):
+            raise ProblemError(
+                Problem.BAD_LINE,
+                "the string contains an unpaired surrogate; send binary data as value_base64",
+            )
+    if fields.get("kind", "kv") not in ("kv", "mv", "set", "map"):
+        raise ProblemError(Problem.BAD_LINE, "kind must be kv, mv, set or map")
+    if operation is Add and "add" not in fields:
+        raise ProblemError(
+            Problem.BAD_LINE, "the add field is missing; set it to the amount of the increment"
+        )
+    if "value_base64" in fields:
+        raise ProblemError(Problem.BAD_LINE, "value_base64 is not valid base64 (RFC 4648, section 4)")
+
+
+def _is_text(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True

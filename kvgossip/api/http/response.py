@@ -1,0 +1,133 @@
+"""What goes back to a client: a whole answer, written to the connection in one piece.
+
+Header values come from this package alone (hexadecimal, base64, stamps, and content types that were checked
+when they were stored), so none of them has a line break. An answer whose length is not known when it begins
+is a stream (``api/streaming_response.py``).
+"""
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from email.utils import formatdate
+from http import HTTPStatus
+from time import time
+
+from kvgossip.api.http.keep_alive import keep_alive_lines
+from kvgossip.api.http.request import Request
+from kvgossip.model.causality.dot import Dot
+
+Json = Mapping[str, "Json"] | Sequence["Json"] | str | int | float | bool | None
+
+FOR_BROWSERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
+"""Headers of every answer. A browser shows a stored page without running its scripts: they would have the
+rights of whoever opens it."""
+REVALIDATED = {"Cache-Control": "no-cache"}
+"""A cache asks the node each time whether what it keeps is still right. Every answer says so, unless it says
+something else: without it, caches decide by themselves for how long they keep an answer."""
+_WITHOUT_LENGTH = (204, 304)
+CONNECTION_CLOSE = "Connection: close\r\n"
+
+
+class Response(ABC):
+    """What a handler returns: an ``Answer``, or a stream that it has written itself.
+
+    ``must_close``: the connection is closed after it.
+    """
+
+    __slots__ = ("must_close", "status")
+    status: int
+    must_close: bool
+
+    def force_close(self) -> None:
+        self.must_close = True
+
+    @abstractmethod
+    async def finish(self, request: Request) -> None:
+        """Send what was not sent yet. Raises ``ConnectionResetError`` if the client has gone."""
+
+
+class Answer(Response):
+    """Status, headers and the whole body.
+
+    ``headers`` may also be finished header lines, which is faster: the most frequent answers have them.
+    """
+
+    __slots__ = ("_body", "_headers", "dot")
+
+    def __init__(
+        self, status: int, headers: Mapping[str, str] | str, body: bytes = b"", *, must_close: bool = False
+    ) -> None:
+        self.status = status
+        self.must_close = must_close
+        self._headers = headers
+        self._body = body
+        self.dot: Dot | None = None
+        """The write that this answer acknowledges."""
+
+    def add_headers(self, headers: Mapping[str, str]) -> None:
+        """A name that is there already gets a second line."""
+        self._headers = self._lines() + lines_of(headers)
+
+    def accept(self) -> None:
+        """Make this a 202: it was begun, and is not done."""
+        self.status = 202
+
+    async def finish(self, request: Request) -> None:
+        connection, lines = request.connection, CONNECTION_CLOSE
+        if request.head.keep_alive and not self.must_close:
+            lines = keep_alive_lines(connection.closes_after_s)
+        request.has_answer = True
+        connection.write(self.encode(is_head=request.method == "HEAD", connection=lines))
+        await connection.drain()
+
+    def encode(self, *, is_head: bool, connection: str) -> bytes:
+        """The whole answer as bytes. ``connection``: the lines that say whether the connection stays open."""
+        status, body = self.status, self._body
+        lines = self._headers if type(self._headers) is str else self._lines()
+        if "\nCache-Control:" not in lines:
+            lines += _REVALIDATED_LINE
+        if status in _WITHOUT_LENGTH:
+            return f"{STARTS[status]}{lines}{connection}Date: {date()}\r\n\r\n".encode()
+        head = f"{STARTS[status]}{lines}Content-Length: {len(body)}\r\n{connection}Date: {date()}\r\n\r\n"
+        return head.encode() if is_head else head.encode() + body
+
+    def _lines(self) -> str:
+        headers = self._headers
+        return headers if isinstance(headers, str) else lines_of(headers)
+
+
+def lines_of(headers: Mapping[str, str]) -> str:
+    return "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+
+
+STARTS = {
+    status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n{lines_of(FOR_BROWSERS)}"
+    for status in HTTPStatus
+}
+"""How an answer begins, by its status."""
+_REVALIDATED_LINE = lines_of(REVALIDATED)
+
+
+def json_answer(document: Json, *, status: int = 200) -> Answer:
+    return Answer(
+        status, {"Content-Type": "application/json"}, json.dumps(document, indent=2).encode() + b"\n"
+    )
+
+
+def json_line(document: Json) -> Answer:
+    return Answer(200, {"Content-Type": "application/json"}, json.dumps(document).encode() + b"\n")
+
+
+class _Date:
+    """The text of the current second, made once."""
+
+    second = 0.0
+    text = ""
+
+
+def date() -> str:
+    """The value of ``Date``."""
+    if not 0.0 <= time() - _Date.second < 1.0:
+        _Date.second = time() // 1
+        _Date.text = formatdate(_Date.second, usegmt=True)
+    return _Date.text

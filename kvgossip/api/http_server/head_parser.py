@@ -1,0 +1,130 @@
+"""Reads one head: the request line and the headers, which may come in pieces.
+
+httptools (the parser of Node.js) refuses a head at its first wrong byte. What it has accepted is so regular
+that it can be split at line ends and colons, which is faster than a call for each header. It sets no limits,
+so the bytes are counted here: of the target, of each line, of all lines.
+
+The request line is also matched here, because the parser is laxer than RFC 9112: it takes several spaces, and
+the names of other protocols.
+
+Sources: RFC 9112, sections 3 (the request line) and 11.2 (request smuggling).
+"""
+
+import re
+from typing import NamedTuple
+
+from httptools import HttpParserError, HttpParserInvalidMethodError, HttpParserUpgrade, HttpRequestParser
+
+from kvgossip.api.http.head import HTTP_1_1, Head, Version
+from kvgossip.api.http.methods import refuse_method
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http_server.header_validation import UNCLEAR_LENGTH, malformed, read_head
+from kvgossip.model.tokens.causal_context import CONTEXT_CHARS_MAX
+
+TARGET_BYTES_MAX = 8 << 10
+"""A key of 1,024 bytes, all of them percent-encoded, takes 3 KiB."""
+HEADER_BYTES_MAX = CONTEXT_CHARS_MAX + 1_024
+"""One header; the longest is a ``Kv-Context``."""
+HEAD_BYTES_MAX = 2 * HEADER_BYTES_MAX
+"""The request line and all headers together."""
+HEADERS_MAX = 100
+END = b"\r\n\r\n"
+"""What a head ends with."""
+
+_LINE = re.compile(rb"([A-Z-]+) ([!-~]+)(?: HTTP/([0-9]\.[0-9]))?\r\n")
+_BESIDES_TARGET_BYTES = 32
+"""What a request line has besides its target, at most."""
+_NOBODY = object()
+"""Who is told what the parser finds."""
+_NO_REQUEST = "the request is not valid HTTP/1.1"
+
+
+class ParsedHead(NamedTuple):
+    """A whole head. Its headers begin at ``headers_at``."""
+
+    method: str
+    target: bytes
+    head: Head
+    headers_at: int
+
+
+class HeadParser:
+    """Reads one head."""
+
+    __slots__ = ("_parser", "_seen_bytes")
+
+    def __init__(self) -> None:
+        self._parser = HttpRequestParser(_NOBODY)
+        self._seen_bytes = 0
+
+    def parse(self, data: bytes) -> ParsedHead | None:
+        """The head, once it is whole. ``data``: all that has come of it, and nothing behind its end.
+
+        Raises ``ProblemError``: 400, 414, 431, 501.
+        """
+        try:
+            self._parser.feed_data(data[self._seen_bytes :])
+        except HttpParserUpgrade:
+            pass  # the head is whole, and its client may have another protocol; what follows is HTTP
+        except HttpParserError as error:
+            raise _explain(error, data) from None
+        self._seen_bytes = len(data)
+        _check_size(data)
+        if not data.endswith(END):
+            return None
+        line = _LINE.match(data)
+        if line is None:
+            raise malformed(_NO_REQUEST)
+        method, target = line[1].decode(), line[2]
+        version = HTTP_1_1 if line[3] == b"1.1" else _version_of(line[3])
+        headers_at = line.end()
+        head = read_head(data[headers_at : -len(END)], version, method)
+        return ParsedHead(method, target, head, headers_at)
+
+
+def _version_of(text: bytes | None) -> Version:
+    """A request without a version is one of HTTP/0.9."""
+    return Version(0, 9) if text is None else Version(*map(int, text.split(b".")))
+
+
+def _explain(error: HttpParserError, data: bytes) -> ProblemError:
+    if isinstance(error, HttpParserInvalidMethodError):
+        return refuse_method(data) or malformed(_NO_REQUEST)
+    is_about_length = "Content-Length" in str(error) or "Transfer-Encoding" in str(error)
+    return malformed(UNCLEAR_LENGTH if is_about_length else _NO_REQUEST)
+
+
+def _check_size(head: bytes) -> None:
+    """Raise ``ProblemError`` (414, 431) if a head, or what has come of it, is too large."""
+    if head.count(b"\r\n") > HEADERS_MAX + 2:  # the request line and the empty line have one each
+        raise _too_large(f"the request has more than {HEADERS_MAX} headers")
+    if len(head) <= TARGET_BYTES_MAX:
+        return
+    first, *others = head.split(b"\r\n")
+    if len(first) > TARGET_BYTES_MAX + _BESIDES_TARGET_BYTES or _target_bytes(first) > TARGET_BYTES_MAX:
+        raise ProblemError(
+            Problem.TARGET_TOO_LONG,
+            f"the path and query are longer than {TARGET_BYTES_MAX} bytes",
+            limit="target_bytes_max",
+            limit_value=TARGET_BYTES_MAX,
+            must_close=True,
+        )
+    if max(map(len, others), default=0) > HEADER_BYTES_MAX:
+        raise _too_large(f"a header is longer than {HEADER_BYTES_MAX} bytes")
+    if len(head) > HEAD_BYTES_MAX:
+        raise _too_large(f"the headers total more than {HEAD_BYTES_MAX} bytes")
+
+
+def _target_bytes(request_line: bytes) -> int:
+    """The length of the target, or of what has come of it."""
+    return len(request_line.partition(b" ")[2].partition(b" ")[0])
+
+
+def _too_large(detail: str) -> ProblemError:
+    return ProblemError(
+        Problem.HEADERS_TOO_LARGE,
+        detail,
+        limit="header_bytes_max",
+        limit_value=HEADER_BYTES_MAX,
+        must_close=True,
+    )

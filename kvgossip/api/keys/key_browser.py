@@ -1,0 +1,43 @@
+"""``GET /v1/keys``: one listing of all data types, for the web UI's key browser (``service/key_browser.py``)."""
+
+from kvgossip.api.http.problem import Problem, ProblemError
+from kvgossip.api.http.query import Query, read_flag
+from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer, json_line
+from kvgossip.api.keys.listing import read_limit
+from kvgossip.model.ids import OF_CLIENTS, Key, Kind
+from kvgossip.model.permissions import Act
+from kvgossip.service.caller import Caller
+from kvgossip.service.key_browser import COUNTER, Filter, browse
+
+PARAMETERS = ("prefix", "search", "kind", "conflicts", "separator", "separators", "limit", "cursor")
+SEPARATORS_MAX = 8
+KINDS = {**{kind.name.lower(): kind for kind in OF_CLIENTS}, COUNTER: Kind.KV}
+"""The values of ``kind``, and where such keys are stored."""
+
+
+async def get(caller: Caller, request: Request, _: Key, query: Query) -> Answer:
+    prefix = query.get("prefix", "").encode()
+    caller.permit.demand_range((Act.READ,), prefix)
+    kind, only_conflicts = query.get("kind"), read_flag(query, "conflicts")
+    if kind is not None and kind not in KINDS:
+        raise ProblemError(Problem.BAD_PARAMETER, f"kind must be one of {', '.join(KINDS)}")
+    kinds = OF_CLIENTS if kind is None else (KINDS[kind],)
+    wanted = Filter(
+        kinds=tuple(one for one in kinds if one is Kind.MV or not only_conflicts),
+        prefix=prefix,
+        search=query.get("search", "").casefold(),
+        separators=_read_separators(query),
+        only_counters=kind == COUNTER,
+        only_conflicts=only_conflicts,
+    )
+    return json_line((await browse(caller, wanted, read_limit(query), query.get("cursor")))._asdict())
+
+
+def _read_separators(query: Query) -> tuple[bytes, ...]:
+    """The whole of ``separator``, and each character of ``separators``."""
+    characters = query.get("separators", "")
+    if len(characters) > SEPARATORS_MAX:
+        detail = f"separators takes at most {SEPARATORS_MAX} characters, as in separators=/:"
+        raise ProblemError(Problem.BAD_PARAMETER, detail)
+    return tuple(one.encode() for one in (query.get("separator", ""), *characters) if one)

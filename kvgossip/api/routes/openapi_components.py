@@ -1,0 +1,485 @@
+"""The headers, parameters and schemas that the table of routes (``api/routes/``) names."""
+
+from collections.abc import Mapping
+
+from kvgossip.api.admin.faults import FOR_S_MAX
+from kvgossip.api.http.max_wait import WAIT_S_MAX as MAX_WAIT_S_MAX
+from kvgossip.api.http.response import Json
+from kvgossip.api.keys.key_browser import KINDS
+from kvgossip.api.keys.listing import LIST_LIMIT_DEFAULT, LIST_LIMIT_MAX
+from kvgossip.api.keys.watch import WAIT_S_MAX
+from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
+from kvgossip.model.aggregate import METRICS
+from kvgossip.model.history.policy import VERSIONS_DEFAULT, VERSIONS_MAX
+from kvgossip.model.history.record import Source
+from kvgossip.model.member import NODE_NAME_CHARS_MAX, TAG_VALUE_CHARS_MAX, TAGS_MAX
+from kvgossip.node.history.reader import State
+from kvgossip.node.interface.status import LagReason
+from kvgossip.service.caller import STALENESS_S_MAX
+from kvgossip.service.history.revert_plan import Action
+from kvgossip.service.key_browser import FOLDER
+from kvgossip.service.validation import TTL_S_MAX
+
+_STRING: Json = {"type": "string"}
+_FLAG: Json = {"type": "boolean"}
+
+
+def _header(description: str, pattern: str | None = None) -> Json:
+    schema: Json = _STRING if pattern is None else {"type": "string", "pattern": pattern}
+    return {"description": description, "schema": schema}
+
+
+HEADERS: Mapping[str, Json] = {
+    "ETag": _header(
+        "The version of the value, identical on all nodes that hold that version. It has a suffix if an mv"
+        " key is returned in a format other than the default",
+        '^"[0-9a-f]{32}(-[0-9]+)?(-json|-multipart)?"$',
+    ),
+    "Kv-Stamp": _header(
+        "The hybrid logical clock timestamp of the write, as MILLISECONDS.COUNTER", r"^[0-9]+\.[0-9]+$"
+    ),
+    "Kv-Dot": _header(
+        "The unique ID of the write, made of a writer ID and a counter", "^[0-9a-f]{16}-[0-9]+$"
+    ),
+    "Kv-Context": _header("The causal context. Send it with your next request for this key"),
+    "Kv-Session": _header("The session token. Send it with your next request"),
+    "Kv-Copies": _header("The number of nodes that have the write, and the cluster size", "^[0-9]+/[0-9]+$"),
+    "Kv-Hint": _header("A warning that the PUT stored a whole multipart form, as sent by `curl -F`"),
+    "Kv-Unrecorded": _header("Present if the key has a history, but this write is missing from it", "^true$"),
+    "Set-Cookie": _header("The session token, if the request sent it as a cookie", "^kv-session="),
+    "Kv-Deleted": _header("Present if the key was deleted", "^true$"),
+    "Kv-Expires": _header("The expiry time, in milliseconds since the Unix epoch", "^[0-9]+$"),
+    "Kv-Clock-Correction": _header("The correction in milliseconds, if this node's clock is wrong"),
+    "X-Content-Type-Options": _header("Prevents browsers from guessing the content type", "^nosniff$"),
+    "Content-Security-Policy": _header(
+        "Prevents browsers from running scripts in a stored value", "^(sandbox|default-src 'none'; .+)$"
+    ),
+    "X-Accel-Buffering": _header("Tells nginx not to buffer streamed responses", "^no$"),
+    "Date": _header("The current time on this node"),
+    "Cache-Control": _header(
+        "Caches must revalidate every response, and must not store streams",
+        "^(no-store|(private, )?no-cache)$",
+    ),
+    "Vary": _header(
+        "The request headers that affect the response: Accept, Kv-Context and, with --allow-origin, Origin"
+    ),
+    "Access-Control-Allow-Origin": _header("The origin of the request, if --allow-origin permits it"),
+    "Access-Control-Expose-Headers": _header("The response headers that a web page may read"),
+    "Retry-After": _header("The number of seconds to wait before retrying", "^[0-9]+$"),
+    "Location": _header("The relative URL of the web UI"),
+    "Referrer-Policy": _header("Prevents browsers from sending a Referer header"),
+    "Allow": _header("The methods that the endpoint supports"),
+    "Accept-Encoding": _header("The content encodings that a request body may use"),
+    "WWW-Authenticate": _header("The supported authentication schemes"),
+}
+
+
+def _query(name: str, description: str, schema: Json) -> Json:
+    return {"name": name, "in": "query", "description": description, "schema": schema}
+
+
+def _in_path(name: str, description: str, schema: Json) -> Json:
+    return {"name": name, "in": "path", "required": True, "description": description, "schema": schema}
+
+
+def _request_header(name: str, description: str) -> Json:
+    return {"name": name, "in": "header", "description": description, "schema": _STRING}
+
+
+PARAMETERS: Mapping[str, Json] = {
+    "key": _in_path(
+        "key",
+        f"1 to {KEY_BYTES_MAX} bytes of UTF-8, percent-encoded. A '/' need not be encoded",
+        {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
+    ),
+    "node": _in_path(
+        "node",
+        "The name or replica ID of a node or, for a join, its peer address as host:port",
+        {"type": "string", "minLength": 1, "maxLength": NODE_NAME_CHARS_MAX},
+    ),
+    "watch": _query("watch", "Stream the current values and subsequent changes", _FLAG),
+    "wait": _query(
+        "wait",
+        "With `watch`, use long polling: return one document after the first change or this many seconds",
+        {"type": "number", "minimum": 0, "maximum": WAIT_S_MAX},
+    ),
+    "drain": _query(
+        "drain",
+        "First wait up to this many seconds until a peer holds the node's writes, and stay if none does",
+        {"type": "number", "minimum": 0},
+    ),
+    "token": _query("token", "With `watch`, resume from this token, which any node may have issued", _STRING),
+    "only-new": _query("only-new", "With `watch`, skip the current values and send only changes", _FLAG),
+    "ttl": _query(
+        "ttl",
+        "The time to live in seconds, which may have a fraction",
+        {"type": "number", "exclusiveMinimum": 0, "maximum": TTL_S_MAX},
+    ),
+    "add": _query("add", "The amount of the increment, which may be negative", {"type": "integer"}),
+    "name": _in_path(
+        "name",
+        "The name of the set or map, percent-encoded. A '/' need not be encoded",
+        {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX, "pattern": "^[^\\u0000]+$"},
+    ),
+    "member": _query("member", "Select one member of the set", _STRING),
+    "field": _query("field", "Select one field of the map", _STRING),
+    "sum": _query("sum", "Return only the sum and the number of the integer fields", _FLAG),
+    "Idempotency-Key": _request_header(
+        "Idempotency-Key",
+        "Identifies an increment, or all increments in a batch. For an hour, a retry on the same node"
+        " returns the original result and is not counted. All accounts share one namespace, so use a unique"
+        " value",
+    ),
+    "prefix": _query("prefix", "Select only keys or elements that start with this prefix", _STRING),
+    "start": _query("start", "The start of the key range, inclusive", _STRING),
+    "end": _query("end", "The end of the key range, exclusive", _STRING),
+    "limit": _query(
+        "limit",
+        "The maximum number of items per page",
+        {"type": "integer", "minimum": 1, "maximum": LIST_LIMIT_MAX, "default": LIST_LIMIT_DEFAULT},
+    ),
+    "reverse": _query("reverse", "List keys in descending order", _FLAG),
+    "cursor": _query("cursor", "The cursor that was returned with the previous page", _STRING),
+    "keys": _query("keys", "Return only the key names, without size, type and version", _FLAG),
+    "values": _query("values", "Include the values", _FLAG),
+    "count": _query("count", "Return only the number of keys or elements", _FLAG),
+    "conflicts": _query(
+        "conflicts",
+        "Return only keys that have more than one value or, in a history, the writes that lost",
+        _FLAG,
+    ),
+    "keep": _query(
+        "keep", "How long a version is kept after it was replaced, such as `30d`, or `off`", _STRING
+    ),
+    "versions": _query(
+        "versions",
+        "The maximum number of versions per key",
+        {"type": "integer", "minimum": 1, "maximum": VERSIONS_MAX, "default": VERSIONS_DEFAULT},
+    ),
+    "version": _query("version", "Return the value of this version", _STRING),
+    "since": _query("since", "Return only versions since this RFC 3339 time, or this long ago", _STRING),
+    "to": _query(
+        "to", "An RFC 3339 time, a duration that counts back from now or, for one key, a version", _STRING
+    ),
+    "dry-run": _query("dry-run", "Report what would be done, and change nothing", _FLAG),
+    "after": _query(
+        "after",
+        "Also return the recent updates whose sequence number is greater than this",
+        {"type": "integer", "minimum": 0},
+    ),
+    "separator": _query(
+        "separator",
+        "List one level of the hierarchy, like a directory. On `/v1/kv` and `/v1/mv` it requires `keys`",
+        _STRING,
+    ),
+    "separators": _query(
+        "separators", "Like `separator`, but each of up to 8 characters ends a level", _STRING
+    ),
+    "put": _query("put", "The number of keys that the rewind wrote", {"type": "integer", "minimum": 0}),
+    "deleted": _query(
+        "deleted", "The number of keys that the rewind deleted", {"type": "integer", "minimum": 0}
+    ),
+    "incomplete": _query("incomplete", "The rewind was interrupted, or some of its writes failed", _FLAG),
+    "allow-partial": _query(
+        "allow-partial", "Return what the node has, even if it may be missing data", _FLAG
+    ),
+    "metric": _query("metric", "The metric to aggregate", {"type": "string", "enum": list(METRICS)}),
+    "If-Match": _request_header(
+        "If-Match", "Proceed only if the key matches one of these ETags on this node. `*` matches any value"
+    ),
+    "If-None-Match": _request_header(
+        "If-None-Match",
+        "Proceed only if the key matches none of these ETags on this node. `*` matches any value",
+    ),
+    "Kv-Context": _request_header("Kv-Context", "The causal context from your last response for this key"),
+    "Kv-Session": _request_header(
+        "Kv-Session",
+        "`new`, or the token from your last response. Guarantees read-your-writes and monotonic reads",
+    ),
+    "max-wait": _query(
+        "max-wait",
+        "How many seconds the node may wait to satisfy `copies`, `max-staleness` or a session. The default"
+        " is 1",
+        {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S_MAX},
+    ),
+    "max-staleness": _query(
+        "max-staleness",
+        "Reject the read if the estimated age of the node's data exceeds this many seconds",
+        {"type": "number", "minimum": 0, "maximum": STALENESS_S_MAX},
+    ),
+    "copies": _query(
+        "copies",
+        "Wait until this many nodes have stored the write: a number, `majority`, `all` or `zone:NAME`",
+        {"type": "string", "pattern": "^([1-9][0-9]{0,5}|majority|all|zone:.+)$"},
+    ),
+    "search": _query("search", "Select only keys whose name contains this text, ignoring case", _STRING),
+    "kind": _query(
+        "kind",
+        "Select only keys of this data type; `kv` includes counters",
+        {"type": "string", "enum": list(KINDS)},
+    ),
+    "dot": _in_path(
+        "dot",
+        "The ID of a write, from the Kv-Dot header",
+        {"type": "string", "pattern": "^[0-9a-f]{16}-[1-9][0-9]{0,18}$"},
+    ),
+    "Accept": _request_header(
+        "Accept", "`application/json` for an array of siblings, or `multipart/mixed` for one part per sibling"
+    ),
+}
+
+
+SECURITY_SCHEMES: Mapping[str, Json] = {
+    "password": {
+        "type": "http",
+        "scheme": "basic",
+        "description": "An account name and password, for nodes that run with --accounts",
+    },
+    "token": {
+        "type": "http",
+        "scheme": "bearer",
+        "description": "An account token, for nodes that run with --accounts",
+    },
+}
+
+
+def _object(required: dict[str, Json], **optional: Json) -> Json:
+    return {"type": "object", "required": list(required), "properties": {**required, **optional}}
+
+
+_INTEGER: Json = {"type": "integer"}
+_STRINGS: Json = {"type": "array", "items": _STRING}
+_CURSOR: Json = {"type": ["string", "null"]}
+_OPTIONAL_STRING = _CURSOR
+_POLICY: Json = {"anyOf": [{"$ref": "#/components/schemas/Policy"}, {"type": "null"}]}
+_NUMBER: Json = {"type": "number"}
+_MEASURED: Json = {"type": ["number", "null"]}
+"""A number that this node may not have measured."""
+_ESTIMATED: Json = {"type": ["integer", "null"]}
+_CONTENT: dict[str, Json] = {"value": _STRING, "value_base64": _STRING, "expires_ms": _INTEGER}
+"""The fields of a value: one of the first two, and the third if it expires."""
+SCHEMAS: Mapping[str, Json] = {
+    "Bytes": {
+        "type": "string",
+        "format": "binary",
+        "description": f"The value, at most {VALUE_BYTES_MAX} bytes",
+    },
+    "Object": {"type": "object"},
+    "Problem": _object(
+        {"type": _STRING, "title": _STRING, "status": _INTEGER, "detail": _STRING},
+        limit=_STRING,
+        limit_value=_INTEGER,
+    ),
+    "Aggregate": _object(
+        {
+            "metric": _STRING,
+            **dict.fromkeys(("count", "sum", "average", "error"), _NUMBER),
+            **dict.fromkeys(("minimum", "maximum", "epoch", "age_ms"), _INTEGER),
+        }
+    ),
+    "Siblings": {
+        "type": "array",
+        "items": _object(
+            {"value": _STRING, "type": _STRING, "dot": _STRING, "stamp": _STRING}, expires_ms=_INTEGER
+        ),
+    },
+    "Page": _object(
+        {"cursor": {"type": ["string", "null"]}},
+        items={"type": "array", "items": {"$ref": "#/components/schemas/Item"}},
+        keys={"type": "array", "items": _STRING},
+    ),
+    "Item": _object(
+        {"key": _STRING, "etag": _STRING, "size": _INTEGER, "type": _STRING},
+        siblings=_INTEGER,
+        **_CONTENT,
+        values={"type": "array", "items": _object({"type": _STRING, "dot": _STRING}, **_CONTENT)},
+        context=_STRING,
+        problem={"$ref": "#/components/schemas/Problem"},
+    ),
+    "KeyPage": _object(
+        {
+            "items": {"type": "array", "items": {"$ref": "#/components/schemas/KeySummary"}},
+            "scanned": _INTEGER,
+            "next_key": {"type": ["string", "null"]},
+            "cursor": _CURSOR,
+        }
+    ),
+    "KeySummary": _object(
+        {"key": _STRING, "kind": {"enum": [*KINDS, FOLDER]}},
+        size=_INTEGER,
+        siblings=_INTEGER,
+        count=_INTEGER,
+        is_count_exact=_FLAG,
+        expires_ms=_INTEGER,
+    ),
+    "PageOrCount": {"anyOf": [{"$ref": "#/components/schemas/Page"}, {"$ref": "#/components/schemas/Count"}]},
+    "Count": _object({"count": _INTEGER}),
+    "Changed": _object({"added": _INTEGER, "removed": _INTEGER}),
+    "SetMembers": _object({}, members=_STRINGS, cursor=_CURSOR, count=_INTEGER),
+    "Fields": _object({}, fields={"type": "object"}, cursor=_CURSOR, count=_INTEGER, sum=_INTEGER),
+    "Deleted": _object({"deleted": _INTEGER, "kept": _INTEGER}, unrecorded=_INTEGER),
+    "Policy": _object(
+        {
+            "kind": {"enum": ["kv", "mv"]},
+            "prefix": _STRING,
+            **dict.fromkeys(("keep_ms", "versions", "since_ms"), _INTEGER),
+        }
+    ),
+    "Policies": _object({"policies": {"type": "array", "items": {"$ref": "#/components/schemas/Policy"}}}),
+    "PolicySet": _object({"policy": _POLICY}),
+    "Purged": _object({"key": _STRING, "purged_until_ms": _INTEGER}),
+    "Versions": _object(
+        {
+            "versions": {"type": "array", "items": {"$ref": "#/components/schemas/Version"}},
+            "policy": _POLICY,
+            "since": _OPTIONAL_STRING,
+            "cursor": _CURSOR,
+        }
+    ),
+    "Version": _object(
+        {
+            **dict.fromkeys(("key", "version", "stamp"), _STRING),
+            "time_ms": _INTEGER,
+            "state": {"enum": [state.value for state in State]},
+            "source": {"enum": [source.name.lower() for source in Source]},
+            "node": _OPTIONAL_STRING,
+            "account": _OPTIONAL_STRING,
+            "parents": _STRINGS,
+            "deleted": _FLAG,
+        },
+        lost_to=_STRING,
+        type=_STRING,
+        size=_INTEGER,
+        purged=_FLAG,
+        **_CONTENT,
+    ),
+    "Reverted": _object(
+        {
+            "to": _OPTIONAL_STRING,
+            "keys": {
+                "type": "array",
+                "items": _object(
+                    {"key": _STRING, "action": {"enum": [one.value for one in Action]}, "versions": _STRINGS},
+                    unrecorded=_FLAG,
+                ),
+            },
+            "unsynchronized": _STRINGS,
+            "not_covered": {"type": "array", "items": _object({"kind": _STRING, "key": _STRING})},
+            "is_beyond_retention": _FLAG,
+            "is_partly_covered": _FLAG,
+            "cursor": _CURSOR,
+        }
+    ),
+    "Status": _object(
+        {
+            "node": _STRING,
+            "cluster": _STRING,
+            "software": _STRING,
+            "is_ready": _FLAG,
+            "has_joined": _FLAG,
+            "troubles": _STRINGS,
+            "root": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
+            "entries": _INTEGER,
+            "staleness_ms": _MEASURED,
+            "lag": {"anyOf": [{"$ref": "#/components/schemas/Lag"}, {"type": "null"}]},
+        }
+    ),
+    "Lag": _object(
+        {
+            "reason": {"enum": [reason.value for reason in LagReason]},
+            "missing_entries": _ESTIMATED,
+            "missing_bytes": _ESTIMATED,
+            "received_entries": _INTEGER,
+            "received_bytes": _INTEGER,
+            "entries_per_s": _NUMBER,
+            "bytes_per_s": _INTEGER,
+            "remaining_ms": _ESTIMATED,
+            "stalled_ms": _INTEGER,
+        }
+    ),
+    "Members": _object({"members": {"type": "array", "items": {"$ref": "#/components/schemas/Member"}}}),
+    "Sample": _object({"peer": {"$ref": "#/components/schemas/Member"}}),
+    "Member": _object(
+        {
+            "name": _STRING,
+            "replica": {"type": "string", "pattern": "^[0-9a-f]{16}$"},
+            "generation": _INTEGER,
+            "incarnation": _INTEGER,
+            "state": {"enum": ["alive", "suspect", "down", "left"]},
+            "is_self": _FLAG,
+            "replaced_by": {"type": ["string", "null"]},
+            "is_fit": _FLAG,
+            "troubles": {"type": "array", "items": _STRING},
+            "phi": {"type": "number"},
+            "round_trip_ms": _MEASURED,
+            "link_round_trip_ms": _MEASURED,
+            "heard_ms_ago": _MEASURED,
+            "is_linked": {"type": ["boolean", "null"]},
+            "link_trouble": _STRING,
+            "link_compression": {"enum": ["deflate", "none", None]},
+            "link_congestion_control": {"type": ["string", "null"]},
+            "link_bbr_refused": _STRING,
+            "zone": _STRING,
+            "tags": {"$ref": "#/components/schemas/Tags"},
+            "entries": _INTEGER,
+            "staleness_ms": _INTEGER,
+            "load": _object(
+                {
+                    "keys": _INTEGER,
+                    "writes_per_s": _INTEGER,
+                    "cpu_permille": _INTEGER,
+                    "memory_bytes": _INTEGER,
+                    "disk_free_bytes": _INTEGER,
+                }
+            ),
+            "root": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
+            "peer": _STRING,
+            "api": _STRING,
+            "software": _STRING,
+            "wire_version": _INTEGER,
+        }
+    ),
+    "Copies": _object(
+        {
+            "dot": _STRING,
+            "copies": _INTEGER,
+            "members": {
+                "type": "array",
+                "items": _object(
+                    {
+                        "name": _STRING,
+                        "replica": _STRING,
+                        "zone": _STRING,
+                        "state": _STRING,
+                        "has_it": {"type": ["boolean", "null"]},
+                    }
+                ),
+            },
+        }
+    ),
+    "Tags": {
+        "type": "object",
+        "maxProperties": TAGS_MAX,
+        "additionalProperties": {"type": "string", "maxLength": TAG_VALUE_CHARS_MAX},
+    },
+    "Lines": {"type": "array", "items": {"$ref": "#/components/schemas/Line"}},
+    "Line": _object(
+        {"op": {"enum": ["put", "get", "delete"]}, "key": _STRING},
+        kind={"enum": ["kv", "mv"]},
+        value=_STRING,
+        value_base64=_STRING,
+        type=_STRING,
+        context=_STRING,
+        ttl={"type": "number"},
+        expires_ms=_INTEGER,
+    ),
+    "Rules": {
+        "type": "object",
+        "additionalProperties": False,
+        "properties": {
+            rule: {"type": "array", "items": {"type": "string", "minLength": 1}}
+            for rule in ("drop_to", "drop_from")
+        }
+        | {"for_s": {"type": "number", "exclusiveMinimum": 0, "maximum": FOR_S_MAX}},
+    },
+}

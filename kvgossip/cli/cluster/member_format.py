@@ -1,0 +1,73 @@
+"""The cells of a table of members, for every command that prints one."""
+
+from typing import Any, TypeAlias
+
+from kvgossip.cli.terminal.humanize import duration
+
+Member: TypeAlias = dict[str, Any]
+"""As ``/v1/cluster/members`` has it."""
+
+
+CANNOT_SERVE = "cannot serve: "
+
+
+def health(member: Member) -> str:
+    """``ok``, or why the member cannot serve although it is alive. A dash if it is gone and not replaced."""
+    if member.get("replaced_by"):
+        return "earlier instance"
+    if member["state"] not in ("alive", "suspect"):
+        return "–"
+    troubles = member["troubles"]
+    return f"{CANNOT_SERVE}{', '.join(troubles)}" if troubles else "ok"
+
+
+def short_health(member: Member) -> str:
+    """The same without the words that every trouble has."""
+    return health(member).removeprefix(CANNOT_SERVE)
+
+
+def milliseconds(value: object) -> str:
+    """A measured time; a dash for one that was not."""
+    return "–" if value is None else f"{value:g} ms" if isinstance(value, float) else f"{value} ms"
+
+
+def heard(member: Member) -> str:
+    if member["is_self"]:
+        return "itself"
+    heard_ms = member["heard_ms_ago"]
+    return "never" if heard_ms is None else f"{heard_ms} ms ago"
+
+
+def short_heard(member: Member) -> str:
+    """The same for people, who need no milliseconds of a day."""
+    heard_ms = member["heard_ms_ago"]
+    if member["is_self"] or not isinstance(heard_ms, int):
+        return heard(member)
+    return f"{duration(heard_ms, is_short=True)} ago"
+
+
+def api(member: Member) -> str:
+    """The address for clients, or that only the other machine on which the member runs has one."""
+    from kvgossip.runtime.addresses.endpoint import is_only_here
+
+    address = str(member["api"])
+    is_elsewhere = not member["is_self"] and not is_only_here(str(member["peer"]))
+    return "loopback only" if is_elsewhere and is_only_here(address) else address
+
+
+def link(member: Member) -> str:
+    """Whether the node that was asked has a link to the member, and if not, why the last try failed."""
+    if member["is_linked"] is None:  # itself
+        return "–"
+    if not member["is_linked"]:
+        return f"none: {member['link_trouble'] or 'not needed'}"
+    details = (
+        member.get("link_compression") == "deflate" and "compressed",
+        member.get("link_congestion_control"),
+        member.get("link_bbr_refused") and "BBR refused",
+    )
+    return ", ".join(["open", *(str(detail) for detail in details if detail)])
+
+
+def tags(member: Member) -> str:
+    return ",".join(f"{key}={value}" for key, value in member["tags"].items())

@@ -1,0 +1,137 @@
+r"""Files with one variable per line, such as ``.env``, read as Docker Compose reads them.
+
+A statement is ``NAME=value`` or ``NAME: value``, perhaps after ``export``. A bare ``NAME`` takes its value
+from the environment. An unquoted value ends before `` #``; leading blanks are dropped first, so ``A= # b`` is
+``# b``. In single quotes only ``\'`` is an escape, in double quotes also ``\n``, ``\t`` and so on. Both may
+span lines.
+
+Unlike Compose, this does not interpolate: ``$HOME`` and ``$$`` stay as they are. It also rejects nested YAML,
+which Compose would flatten.
+
+Sources: the package ``dotenv`` of compose-go 2.13; the output of ``docker-compose config`` 5.5.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+
+from kvgossip.cli.data.formats.parsed import REPEATED, Found, FoundKey, UnreadableError, found_value, notice
+from kvgossip.cli.terminal.plural import counted
+from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
+
+NOT_KUBERNETES = "is YAML, but import reads YAML only for ConfigMaps and Secrets; convert it to flat JSON"
+
+_BLANK = r"[ \t\v\f\x85\xa0]"
+_NAME = rf"(?:export{_BLANK}++(?=\w))?(?P<name>(?![-.\[\]]++(?!\w))[\w.\[\]-]++){_BLANK}*+"
+_STATEMENT = re.compile(
+    rf"""
+    (?P<indent>{_BLANK}*+) (?:
+        (?:\#[^\r\n]*+)?(?:[\r\n]|\Z)
+        | {_NAME} (?:
+            (?P<separator>[=:]) {_BLANK}*+ (?:
+                (?: "(?P<double>(?:[^"\\]++|\\.)*+)" | '(?P<single>(?:[^'\\]++|\\.)*+)' )
+                (?= {_BLANK}*+(?:[\#\r\n]|\Z) | {_BLANK}++[\w.-]++= )
+                | (?P<plain>[^\r\n]*+)
+            )
+            | (?=[\r\n]|\Z)
+        )
+        | (?P<other>[^\r\n]++)
+    )
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+_ASSIGNMENT = re.compile(rf"(?:^|(?<=\r)){_BLANK}*+{_NAME}(?P<separator>[=:])", re.MULTILINE)
+_BARE_NAME = re.compile(rf"{_BLANK}*+{_NAME}")
+_INTERPOLATED = re.compile(r"\$[$({A-Za-z_]")
+_ESCAPE = re.compile(r"\\(0[0-3][0-7]{2}|.)", re.DOTALL)
+_MEANINGS = dict(zip('abfnrtv\\"$', '\a\b\f\n\r\t\v\\"$', strict=True))
+
+
+def is_env_file(text: str, first_line: str) -> bool:
+    """Judge by the first line that is no comment. A list of plain words is not taken for bare names."""
+    if _ASSIGNMENT.match(first_line):
+        return True
+    bare = _BARE_NAME.fullmatch(first_line)
+    if bare is None:
+        return False
+    return bare["name"].isupper() or any(one["separator"] == "=" for one in _ASSIGNMENT.finditer(text))
+
+
+def read_env_file(text: str) -> Found:
+    """Of several values of a name, the last one counts. Raises ``UnreadableError``."""
+    found: dict[str, FoundKey] = {}
+    repeated: list[str] = []
+    inherited: list[str] = []
+    unset: list[str] = []
+    commented: list[str] = []
+    interpolated: list[str] = []
+    for place, statement in _statements(text):
+        name, double, single, plain = statement.group("name", "double", "single", "plain")
+        if problem := _problem(statement):
+            found[place] = FoundKey(place, {}, problem)
+            continue
+        if single is not None:
+            value = _ESCAPE.sub(lambda escape: "'" if escape[1] == "'" else escape[0], single)
+        elif double is not None:
+            value = _ESCAPE.sub(_unescape, double)
+            interpolated += [name] if _INTERPOLATED.search(_ESCAPE.sub("", double)) else []
+        elif plain is not None:
+            value = plain.partition(" #")[0].rstrip()
+            interpolated += [name] if _INTERPOLATED.search(value) else []
+            commented += [name] if value.startswith("#") or "\t#" in value else []
+        elif name in os.environ and name != TOKEN_VARIABLE:  # the importer's own credentials stay private
+            value = os.environ[name]
+            inherited.append(name)
+        else:
+            unset.append(name)
+            continue
+        key = found_value(name, value, place)
+        repeated += [name] if found.get(name, key).fields != key.fields else []
+        found[name] = key
+    replaced = (
+        f"{counted(len(interpolated), 'value')} with something that a shell would expand, such as $HOME"
+    )
+    notices = [
+        *notice(f"{replaced}, stored literally", interpolated),
+        *notice("taken from the environment, because the file gives no value", inherited),
+        *notice("skipped, because the file gives no value", (name for name in unset if name not in found)),
+        *notice("as in Compose, # starts a comment only after a value and a space, so it is kept", commented),
+        *notice(REPEATED, repeated),
+    ]
+    return Found("a file of environment variables", found.values(), notices)
+
+
+def _statements(text: str) -> Iterator[tuple[str, re.Match[str]]]:
+    """Each statement with its place. Raises ``UnreadableError`` if one is nested below a ``NAME:``."""
+    number = 1
+    before: re.Match[str] | None = None
+    for statement in _STATEMENT.finditer(text.replace("\r\n", "\n")):
+        place = f"line {number}"
+        number += statement[0].count("\n") + statement[0].count("\r")
+        if statement["name"] or statement["other"]:
+            if before is not None and _is_nested(statement, before):
+                raise UnreadableError(f"{NOT_KUBERNETES}; as an .env file it must not be nested ({place})")
+            before = statement
+            yield place, statement
+
+
+def _is_nested(statement: re.Match[str], before: re.Match[str]) -> bool:
+    """Whether YAML would take a statement for a part of the value of the one before it."""
+    if before["separator"] != ":" or before["plain"] is None:
+        return False
+    opens_block = before["plain"][:1] in ("", *"#|>&![{")
+    if len(statement["indent"]) > len(before["indent"]):
+        return opens_block or statement["separator"] is None
+    return opens_block and (statement["other"] or "").startswith("- ")
+
+
+def _problem(statement: re.Match[str]) -> str:
+    if statement["other"]:
+        return "it is not of the form NAME=VALUE; a value of several lines needs quotes"
+    if (statement["plain"] or "").startswith(('"', "'")):
+        return "its quote is not closed, or is followed by more text"
+    return ""
+
+
+def _unescape(escape: re.Match[str]) -> str:
+    return chr(int(escape[1], 8)) if len(escape[1]) > 1 else _MEANINGS.get(escape[1], escape[0])

@@ -1,0 +1,186 @@
+"""JSON of one document: exports of Consul and etcd, what our own commands and nodes print, and flat JSON.
+
+The fields tell one from the other. That matters, because a value is base64 in some of them and text in
+others.
+
+Sources: the command ``consul kv export`` and the answer of Consul to ``GET /v1/kv/?recurse``; the answer of
+etcd to a range request (``api/etcdserverpb/rpc.proto``), as ``etcdctl get -w json`` prints it.
+"""
+
+import json
+import re
+from base64 import b64decode
+from collections import Counter
+from collections.abc import Sequence, Set
+from typing import Any
+
+from kvgossip.api.batches.shorthand_line import ReturnedLine
+from kvgossip.cli.data.formats.kubernetes import ConflictOptions, is_resource, read_resources
+from kvgossip.cli.data.formats.parsed import (
+    REPEATED,
+    Fields,
+    Found,
+    FoundKey,
+    UnreadableError,
+    found_base64,
+    found_value,
+    notice,
+    place_of,
+)
+from kvgossip.cli.terminal.plural import counted
+
+_OPERATIONS = ("put", "get", "delete", "add", "touch")
+_RECORD_FIELDS = frozenset(ReturnedLine.__struct_encode_fields__)
+_DECODER = json.JSONDecoder(object_pairs_hook=Fields)
+_BLANK = re.compile(r"[ \t\n\r]*")
+
+
+def read_json(text: str, options: ConflictOptions) -> Found:
+    """Raises ``UnreadableError``."""
+    try:
+        document, *more = _documents(text)
+    except json.JSONDecodeError as error:
+        if error.pos >= len(text.rstrip()) or error.msg.startswith("Unterminated string"):
+            raise UnreadableError("is truncated") from None
+        place = f"line {error.lineno}, column {error.colno}"
+        raise UnreadableError(f"looks like JSON, but is invalid at {place}: {error.msg}") from None
+    except RecursionError:
+        raise UnreadableError("is JSON that is nested too deeply") from None
+    if more or is_resource(document):
+        return read_resources([document, *more], options)
+    if isinstance(document, list):
+        return _read_list(document)
+    if "cursor" in document and _are_objects(document.get("items"), {"key"}):
+        return _read_page(document)
+    header, pairs = document.get("header"), document.get("kvs") or []
+    if isinstance(header, dict) and "revision" in header and _are_objects(pairs, set()):
+        if document.get("more"):
+            raise UnreadableError("is only the first page of an etcd response: get the keys without --limit")
+        return _read_etcd(pairs)
+    if is_record(document):
+        return Found("the output of kvgossip get", [_read_own(document)])
+    flat = json.loads(text, object_pairs_hook=Fields, parse_int=str, parse_float=str, parse_constant=str)
+    return _read_flat(flat)
+
+
+def is_record(fields: dict[str, Any]) -> bool:
+    """Whether an object describes one key, as our own lines do, and is not flat JSON with a field ``key``."""
+    if "key" not in fields:
+        return False
+    if fields.get("op") in _OPERATIONS or fields.keys() & {"value_base64", "siblings"}:
+        return True
+    if fields.keys() >= {"etag", "stamp"} or fields.keys() == {"key", "flags", "value"}:  # that is Consul's
+        return True
+    has_value = bool(fields.keys() & {"value", "values"}) or fields.keys() >= {"kind", "member"}
+    is_response = isinstance(fields.get("status"), int) and ("line" in fields or fields["status"] == 404)
+    return is_response or (has_value and fields.keys() <= _RECORD_FIELDS)
+
+
+def _documents(text: str) -> Sequence[Any]:
+    """One document, or several resources of Kubernetes: kubectl create writes one after the other.
+
+    Raises ``JSONDecodeError``.
+    """
+    found: list[Any] = []
+    at = _BLANK.match(text).end()  # type: ignore[union-attr]
+    while at < len(text) or not found:
+        document, end = _DECODER.raw_decode(text, at)
+        if found and not (is_resource(found[0]) and is_resource(document)):
+            raise json.JSONDecodeError("Extra data", text, at)
+        found.append(document)
+        at = _BLANK.match(text, end).end()  # type: ignore[union-attr]
+    return found
+
+
+def _are_objects(items: object, fields: Set[str]) -> bool:
+    """True if this is a list of nothing but objects that have these fields."""
+    return isinstance(items, list) and all(isinstance(item, dict) and fields <= item.keys() for item in items)
+
+
+def _read_list(items: Sequence[Any]) -> Found:
+    if not items:
+        return Found("an empty list", [])
+    for what, fields, read in (
+        ("a Consul export", {"key", "flags", "value"}, _read_consul),
+        ("a Consul response", {"Key", "Flags", "Value"}, _read_consul_answer),
+        ("a list of keys with their values", {"key"}, _read_own),
+    ):
+        if _are_objects(items, fields):
+            flagged = [_name(item) for item in items if item.get("flags") or item.get("Flags")]
+            names = Counter(_name(item) for item in items if read is not _read_own)
+            repeated = [name for name, count in names.items() if count > 1]
+            notices = notice("Consul's flags are not stored", flagged) + notice(REPEATED, repeated)
+            return Found(what, map(read, items), notices)
+    raise UnreadableError(
+        "is a JSON list, but not a list of keys and values in the format of Consul or kvgossip"
+    )
+
+
+def _name(item: Fields) -> str:
+    return str(item.get("key", item.get("Key")))
+
+
+def _read_consul(item: Fields) -> FoundKey:
+    return found_base64(str(item["key"]), item["value"])
+
+
+def _read_consul_answer(item: Fields) -> FoundKey:
+    return found_base64(str(item["Key"]), item["Value"])
+
+
+def _read_page(page: Fields) -> Found:
+    if page["cursor"] is not None:
+        raise UnreadableError("is only the first page of a listing: use kvgossip export to get all keys")
+    return Found("a kvgossip listing", map(_read_own, page["items"]))
+
+
+def _read_own(item: dict[str, Any]) -> FoundKey:
+    """A key as ``kvgossip get -o json`` or a listing shows it."""
+    place = place_of(str(item["key"]))
+    if not isinstance(item["key"], str):
+        return FoundKey(place, {}, "its name is not a string")
+    if isinstance(item.get("siblings"), list) and "values" not in item:  # of get --mv, with texts
+        item = {name: field for name, field in item.items() if name != "siblings"} | {
+            "values": item["siblings"]
+        }
+    if not item.keys() & {"value", "value_base64", "values", "status"}:
+        return FoundKey(place, {}, "it has no value; use get --prefix -o json, or ?values, to include values")
+    return FoundKey(place, item)
+
+
+def _read_etcd(items: Sequence[Fields]) -> Found:
+    if items and not any("value" in item for item in items):
+        raise UnreadableError("is an etcd response without values: get the keys without --keys-only")
+    lease_count = sum(str(item.get("lease", 0)) != "0" for item in items)
+    notices = [f"{counted(lease_count, 'key')} had a lease, and will not expire here"] if lease_count else []
+    return Found("an etcd response", map(_read_etcd_key, items), notices)
+
+
+def _read_etcd_key(item: Fields) -> FoundKey:
+    try:
+        name = b64decode(item["key"], validate=True).decode()
+    except (LookupError, TypeError, ValueError):
+        return FoundKey(f"key {str(item.get('key'))[:100]!r}", {}, "its name is not base64-encoded UTF-8")
+    return found_base64(name, item.get("value"))
+
+
+def _read_flat(document: Fields) -> Found:
+    keys = [_read_scalar(key, value) for key, value in document.items()]
+    return Found("flat JSON", keys, notice(REPEATED, document.repeated))
+
+
+def _read_scalar(key: str, value: object) -> FoundKey:
+    """Numbers stay as they are written."""
+    match value:
+        case str():
+            return found_value(key, value)
+        case bool():
+            return found_value(key, "true" if value else "false")
+        case None:
+            return FoundKey(place_of(key), {}, "null cannot be stored as a value")
+    what = "a list" if isinstance(value, list) else "an object"
+    return FoundKey(
+        place_of(key),
+        {},
+        f"its value is {what}, not a string; kvgossip put KEY FILE stores the whole file as one value",
+    )

@@ -1,0 +1,57 @@
+"""A new password: typed twice, or from a file or a pipe."""
+
+import sys
+
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+
+_BYTES_MAX = 8_192
+
+
+def ask_password(name: str, file: str | None) -> str:
+    """The password that account ``name`` is to have. ``file`` may be ``-`` for stdin; None asks a person.
+
+    If stdin is no terminal, nobody can be asked, and it has the password. Raises ``CommandError``.
+    """
+    from kvgossip.security.auth.password_hash import ProofError, check_password
+
+    password = _typed(name) if file is None and sys.stdin.isatty() else _read(file or "-")
+    try:
+        check_password(password)
+    except ProofError as error:
+        raise CommandError(f"{error}; nothing was changed", ExitCode.USAGE) from None
+    return password
+
+
+def _typed(name: str) -> str:
+    from getpass import getpass
+
+    try:
+        password = getpass(f"New password for {name}: ")
+        again = getpass("Repeat the password: ")
+    except EOFError:
+        raise CommandError("no password was entered; nothing was changed", ExitCode.USAGE) from None
+    if password != again:
+        raise CommandError("the two passwords differ; nothing was changed", ExitCode.USAGE)
+    return password
+
+
+def _read(file: str) -> str:
+    """The only line of a file, as people save it."""
+    from kvgossip.cli.files.input_file import opened
+    from kvgossip.client.nodes.text_encoding import text_start
+
+    name = "stdin" if file == "-" else file
+    with opened(file) as source:
+        content = source.read(_BYTES_MAX + 1)
+    if not content:
+        raise CommandError(f"{name} has no password: give one, or use --token for a program", ExitCode.USAGE)
+    try:
+        text = content[text_start(name, content) :].decode()
+    except UnicodeDecodeError:
+        raise CommandError(f"{name} is not UTF-8: save it as UTF-8", ExitCode.USAGE) from None
+    lines = text.removesuffix("\n").removesuffix("\r").replace("\r", "\n").split("\n")
+    if len(lines) > 1 or len(content) > _BYTES_MAX:
+        raise CommandError(
+            f"{name} has more than one line: it must contain only the password", ExitCode.USAGE
+        )
+    return lines[0]

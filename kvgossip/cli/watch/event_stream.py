@@ -1,0 +1,207 @@
+"""The endless stream of events behind ``kvgossip watch`` and ``kvgossip run``.
+
+Until the first event, an error ends the command, because it probably means a wrong setting. After that
+nothing does: the watch reconnects and resumes like that of the Python client (``client/following``).
+An incomplete node is waited for from the start.
+"""
+
+import random
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from threading import Lock, Thread
+from typing import NoReturn, Protocol
+
+from kvgossip.cli.client.client import Client
+from kvgossip.cli.client.reply import command_error
+from kvgossip.cli.flags.nodes import Nodes
+from kvgossip.cli.terminal.exit_code import CommandError
+from kvgossip.cli.terminal.output import escape
+from kvgossip.client.errors import NoNode, NotReached, Refused, RequestError
+from kvgossip.client.following.reconnect_policy import Interrupted, Reconnecting
+from kvgossip.client.following.subscription import Event, Subscription
+from kvgossip.client.following.watch_loop import read_forever
+from kvgossip.client.http.request import Request
+
+QUIET_S = 20.0
+"""Failures this soon after a report count as the same outage: watches notice it at different times."""
+TOKEN_REJECTIONS_MAX = 2
+"""A token is dropped after this many rejections. A single one may be a passing fault of a proxy."""
+
+_REJECTS_TOKEN = (400, 413, 414, 431)
+_REJECTS_ACCOUNT = (401, 403)
+_KEY_EVENTS = ("put", "conflict", "delete", "expire")
+
+Handler = Callable[[Event], None]
+
+
+class Consumer(Protocol):
+    """What keeps something up to date with the events. All but ``wait_s`` may raise ``CommandError``."""
+
+    def wait_s(self) -> float | None:
+        """When it wants to react next, even if no event comes; None for never."""
+        ...
+
+    def react(self) -> None:
+        """Called after each event, when the time has come, and when a child process has ended."""
+        ...
+
+    def stop(self) -> None: ...
+
+
+def serve(consumer: Consumer, nodes: Nodes, handlers: Mapping[str, Handler]) -> NoReturn:
+    """Watch each target of ``handlers`` until this process is stopped. Raises ``CommandError``.
+
+    A thread reads each stream. The handlers and ``consumer`` run in the main thread.
+    """
+    queue: SimpleQueue[tuple[Handler, Event] | Exception | None] = SimpleQueue()
+    outage = Outage()
+
+    def read(client: Client, target: str) -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they must wake the main thread
+        try:
+            for event in follow(client, target, outage=outage):
+                queue.put((handlers[target], event))
+        except Exception as error:
+            queue.put(error)
+
+    end_in_order()
+    signal.signal(signal.SIGCHLD, lambda *_: queue.put(None))
+    for target in handlers:
+        Thread(target=read, args=(Client(nodes), target), daemon=True).start()
+    try:
+        while True:
+            item = None
+            with suppress(Empty):
+                item = queue.get(timeout=consumer.wait_s())
+            if isinstance(item, Exception):
+                raise item
+            if item is not None:
+                handle, event = item
+                handle(event)
+            consumer.react()
+    finally:
+        consumer.stop()
+
+
+def end_in_order() -> None:
+    """Let SIGTERM and SIGHUP end this process like an exception, so that its commands end, too.
+
+    Only the first one counts: a terminal that is closed may send several. A signal that is ignored, as under
+    nohup, or that is forwarded to a child process, stays so.
+    """
+    numbers = [
+        number for number in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(number) is signal.SIG_DFL
+    ]
+
+    def end(number: int, _: object) -> NoReturn:
+        for other in numbers:
+            signal.signal(other, signal.SIG_IGN)
+        sys.exit(128 + number)
+
+    for number in numbers:
+        signal.signal(number, end)
+
+
+class Outage:
+    """Reports an outage once on stderr, however many watches and retries it affects.
+
+    A rejected account and an incomplete node each get a line of their own, because they may need an operator.
+    """
+
+    def __init__(self) -> None:
+        self._lock = Lock()
+        self._targets: set[str] = set()
+        """The watches that have failed and not caught up since."""
+        self._is_reported = False
+        self._causes: set[str] = set()
+        """The causes that have had a line of their own."""
+        self._quiet_until_s = 0.0
+
+    def report(self, target: str, error: CommandError, *, is_incomplete: bool = False) -> None:
+        cause = "incomplete" if is_incomplete else "account" if error.status in _REJECTS_ACCOUNT else ""
+        with self._lock:
+            self._targets.add(target)
+            is_due = not self._is_reported and time.monotonic() >= self._quiet_until_s
+            if is_due or (cause and cause not in self._causes):
+                self._is_reported, self._causes = True, {cause} if is_due else self._causes | {cause}
+                self._quiet_until_s = time.monotonic() + QUIET_S
+                with suppress(OSError):  # a closed stderr must not stop the program under `run`
+                    print(f"kvgossip: {escape(str(error))}; trying again", file=sys.stderr)
+
+    def end(self, target: str) -> None:
+        with self._lock:
+            self._targets.discard(target)
+            self._is_reported = self._is_reported and bool(self._targets)
+
+
+def follow(
+    client: Client, target: str, *, only_new: bool = False, outage: Outage | None = None
+) -> Iterator[Event]:
+    """The events of ``target``. ``only_new``: without what is there at the beginning.
+
+    Raises ``CommandError`` only before the first event.
+    """
+    outage, events, reconnecting = (
+        outage or Outage(),
+        _Events(target, only_new),
+        Reconnecting(client.asker.turn),
+    )
+    for step in read_forever(client.asker, events, reconnecting):
+        if isinstance(step, list):
+            if step[-1]["event"] in ("present", "mark"):
+                outage.end(target)
+            yield from step
+        elif isinstance(step, Interrupted):
+            error = step.error
+            if not events.has_ended:
+                error = error or NotReached(f"{client.url}: the connection was closed")
+            if error is not None:
+                is_incomplete = isinstance(error, Refused) and error.problem == "incomplete"
+                if not (events.event_count or is_incomplete):
+                    raise _explain(client, error, only_new=only_new)
+                outage.report(target, _explain(client, error), is_incomplete=is_incomplete)
+                client.reload_credentials()
+            jitter = random.uniform(0.5, 1.0)  # so that clients do not all return at once
+            time.sleep(reconnecting.pause_s(events, error) * jitter)
+
+
+class _Events(Subscription[Event]):
+    """The events as a node sends them, and a ``reset`` if the watch has to start over without a token."""
+
+    def __init__(self, target: str, only_new: bool) -> None:
+        super().__init__(f"{target}&only-new" if only_new else target)
+        self._later_target = target
+        self._needs_reset = False
+        self._rejection_count = 0
+
+    def request(self) -> Request:
+        self._needs_reset = self.event_count > 0 and not self.token  # no node can tell what was deleted
+        return super().request()
+
+    def should_drop_token(self, error: RequestError) -> bool:
+        self._rejection_count += getattr(error, "status", 0) in _REJECTS_TOKEN
+        return self._rejection_count >= TOKEN_REJECTIONS_MAX
+
+    def _items_of(self, event: Event) -> list[Event]:
+        kind = event["event"]
+        texts = (kind, event.get("token", ""), event["key"] if kind in _KEY_EVENTS else "")
+        if not all(isinstance(text, str) for text in texts):
+            raise TypeError
+        if kind == "end":
+            return []
+        resets = [{"event": "reset", "reason": "the watch has no token to resume from"}] * self._needs_reset
+        self.target, self._needs_reset, self._rejection_count = self._later_target, False, 0
+        return [*resets, event]
+
+
+def _explain(client: Client, error: RequestError, *, only_new: bool = False) -> CommandError:
+    if isinstance(error, NoNode) and error.status == 200:
+        return CommandError(f"{client.url}: the response is not a stream of watch events; check --url")
+    if only_new and "only-new" in str(error):  # a node of 0.2.0
+        advice = "upgrade it, or omit the flag"
+        return CommandError(f"the node runs an older release that does not support --only-new; {advice}")
+    return command_error(error)

@@ -1,0 +1,111 @@
+"""``kvgossip run``: a program with keys as its environment, which is restarted when they change."""
+
+import argparse
+import os
+from typing import NoReturn
+
+from kvgossip.cli.flags.arguments import Commands, Extend, add_url, several
+from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+
+
+def add_command(commands: Commands) -> None:
+    parser = commands.add_parser(
+        "run",
+        help="run a program with keys as environment variables",
+        description="Loads the keys, starts the program, and restarts it whenever they change. With --prefix"
+        " app/, the key app/db/host becomes the variable db_host. If the program exits, this"
+        " command exits with the same code."
+        "\n\nTo run a node, use `kvgossip serve`.",
+        epilog="example: kvgossip run --prefix app/ --upcase -- python app.py",
+    )
+    parser.add_argument(
+        "words", metavar="PROGRAM", nargs="*", help="the program and its arguments; put -- before them"
+    )
+    parser.add_argument(
+        "--prefix",
+        action="append",
+        help="load the keys that start with PREFIX; may be repeated, and a later prefix overrides an"
+        " earlier one",
+    )
+    parser.add_argument(
+        "--upcase", action="store_true", help="convert variable names to upper case, as in DB_HOST"
+    )
+    parser.add_argument(
+        "--once",
+        action="store_true",
+        help="load the keys once and exec the program, which can then read from the terminal",
+    )
+    parser.add_argument(
+        "--allow-env",
+        metavar="NAME",
+        type=several,
+        action=Extend,
+        default=(),
+        help="do not warn when a key sets this code-loading variable, such as PATH, LD_PRELOAD or"
+        " PYTHONPATH; may be repeated",
+    )
+    parser.add_argument(
+        "--forward-hup",
+        action="store_true",
+        help="forward SIGHUP to the program, like SIGQUIT and SIGUSR1, instead of stopping it",
+    )
+    add_url(parser)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.cli.client.client import Client, raw
+    from kvgossip.cli.watch.environment import EnvironmentBuilder
+    from kvgossip.cli.watch.event_stream import serve
+    from kvgossip.cli.watch.runner import Runner
+    from kvgossip.client import listings
+    from kvgossip.client.http.urls import FLAG, prefix_target
+
+    prefixes = _prefixes(arguments.prefix)
+    if not (prefixes and arguments.words):
+        missing = "a PROGRAM" if prefixes else "--prefix"
+        arguments.parser.error(
+            f"{missing} is required, as in `kvgossip run --prefix app/ -- env`; to run a node, use"
+            " `kvgossip serve`"
+        )
+    executable = _find_executable(arguments.words[0])
+    builder = EnvironmentBuilder(upcase=arguments.upcase, allowed=arguments.allow_env)
+    if arguments.once:
+        client = Client(arguments.url)
+        items = {
+            prefix: client.iterate(listings.items("kv", raw(prefix), values=FLAG)) for prefix in prefixes
+        }
+        _become(executable, arguments.words, builder.build(items))
+    runner = Runner(executable, arguments.words, prefixes, builder, forwards_hup=arguments.forward_hup)
+    handlers = {prefix_target("kv", raw(one), {"watch": FLAG}): runner.handler(one) for one in prefixes}
+    serve(runner, arguments.url, handlers)
+
+
+def _prefixes(given: str | list[str] | None) -> list[str]:
+    """Each prefix once, at its last position; none if one is empty. A variable or file gives a string."""
+    prefixes = [given] if isinstance(given, str) else given or []
+    return list(dict.fromkeys(reversed(prefixes)))[::-1] if all(prefixes) else []
+
+
+def _find_executable(program: str) -> str:
+    """Search the ``PATH`` of this process, which no key can change. Raises ``CommandError``."""
+    from shutil import which
+
+    found = program if os.sep in program else which(program)
+    if found is None:
+        raise CommandError(
+            f"{program} cannot be run because it is not in the PATH of `kvgossip run`; give its full path"
+        )
+    return os.path.join(os.curdir, found) if os.sep not in found else found
+
+
+def _become(executable: str, words: list[str], environment: dict[bytes, bytes]) -> NoReturn:
+    """Raises ``CommandError`` if the program cannot be run."""
+    from signal import SIG_DFL, SIGPIPE, SIGXFSZ, signal
+
+    for number in (SIGPIPE, SIGXFSZ):  # Python ignores them, and a program would inherit that
+        signal(number, SIG_DFL)
+    try:
+        os.execve(executable, words, environment)
+    except OSError as error:
+        raise CommandError(f"{words[0]} cannot be run: {error.strerror}") from None

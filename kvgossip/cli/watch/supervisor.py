@@ -1,0 +1,72 @@
+"""Runs one child process at a time, and forwards signals to it.
+
+Without a handler, a signal such as SIGUSR1 would kill this process and orphan the child, which is in a
+process group of its own. So the signals that terminate a process by default are forwarded, and so is
+SIGWINCH, which servers use as a command. SIGINT, SIGTERM and SIGHUP stop both processes instead
+(``cli/watch/event_stream.py``).
+
+Source: signal(7), "Standard signals".
+"""
+
+import signal
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from typing import IO
+
+from kvgossip.cli.watch.child_process import Child
+
+_FORWARDED = "QUIT USR1 USR2 WINCH ALRM VTALRM PROF ABRT TRAP SYS IO PWR STKFLT XCPU"
+
+
+class Supervisor:
+    """The current child process, if there is one. Only the main thread may use it."""
+
+    def __init__(self) -> None:
+        self.child: Child | None = None
+        self._deferred: list[int] | None = None
+        """Signals that arrived while a child was being started; None at other times."""
+
+    def forward_signals(self, more: Iterable[int] = ()) -> None:
+        """Install the handlers. A signal that this process inherited as ignored stays ignored."""
+        named = [getattr(signal, f"SIG{name}", None) for name in _FORWARDED.split()]
+        real_time = range(getattr(signal, "SIGRTMIN", 1), getattr(signal, "SIGRTMAX", 0) + 1)
+        for number in (*filter(None, named), *real_time, *more):
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                signal.signal(number, self._handle)
+
+    def start(
+        self,
+        words: Sequence[str],
+        environment: Mapping[bytes, bytes],
+        *,
+        stdin: int | IO[bytes] | None,
+        executable: str | None = None,
+    ) -> Child:
+        """Raises ``CommandError`` if the program cannot be run."""
+        self._deferred = []
+        try:
+            self.child = Child(words, environment, stdin=stdin, executable=executable)
+        finally:
+            deferred, self._deferred = self._deferred, None
+        for number in deferred:
+            self.child.send(number)
+        return self.child
+
+    def poll(self) -> int | None:
+        """The exit code of the child; None while it runs, or if there is none."""
+        return None if self.child is None else self.child.poll()
+
+    def stop(self) -> None:
+        """Terminate the child and its process group, if there is a child."""
+        child, self.child = self.child, None
+        if child is not None:
+            child.end()
+
+    def _handle(self, number: int, _: object) -> None:
+        """Without a child only SIGQUIT counts: a signal to reload could kill one that has just started."""
+        if self._deferred is not None:
+            self._deferred.append(number)
+        elif self.child is not None:
+            self.child.send(number)
+        elif number == signal.SIGQUIT:
+            sys.exit(128 + number)

@@ -1,0 +1,134 @@
+"""``kvgossip watch``: what changes among some keys, as lines, as files, or as the cause of a command."""
+
+import argparse
+import json
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kvgossip.cli.flags.arguments import Commands, add_mv, add_output, add_url, key_kind
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.output import is_interactive
+
+if TYPE_CHECKING:
+    from kvgossip.cli.watch.pending_changes import Event
+
+
+def add_command(commands: Commands) -> None:
+    parser = commands.add_parser(
+        "watch",
+        help="stream changes to keys, or sync them to files or a command",
+        description="Prints the current keys and then every change, until interrupted. Sets and maps are not"
+        " included."
+        "\n\n--files mirrors the keys into a directory, one file per key. The directory must be"
+        " empty the first time."
+        "\n\n--exec runs a command once at startup, and again whenever a key is created, deleted,"
+        " or changes its value or content type. The command runs without a shell. It reads the"
+        " values from the files or, without --files, as JSON from stdin. KVGOSSIP_CHANGED lists"
+        " the changed keys, one per line.",
+        epilog="examples:"
+        "\n  kvgossip watch flags/"
+        "\n  kvgossip watch nginx/ --files /etc/nginx/conf.d --exec 'nginx -s reload'",
+    )
+    parser.add_argument(
+        "prefix", metavar="PREFIX", nargs="?", default="", help="watch only keys that start with this text"
+    )
+    parser.add_argument("--key", help="watch a single key instead of a prefix")
+    add_mv(parser)
+    parser.add_argument("--keys", action="store_true", help="omit the values")
+    parser.add_argument(
+        "--only-new",
+        action="store_true",
+        help="skip the existing keys, and do not run the command until one changes",
+    )
+    parser.add_argument(
+        "--files", metavar="DIR", type=Path, help="mirror the values to files in this directory"
+    )
+    parser.add_argument(
+        "--exec", metavar="COMMAND", dest="command", help="run this command after each change"
+    )
+    running = parser.add_mutually_exclusive_group()
+    running.add_argument(
+        "--restart", action="store_true", help="for a long-running command, restart it after each change"
+    )
+    running.add_argument(
+        "--signal",
+        metavar="NAME",
+        help="for a long-running command, send it this signal after each change, such as HUP",
+    )
+    add_output(parser, "table")
+    add_url(parser)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> ExitCode:
+    from kvgossip.cli.client.client import Client
+    from kvgossip.cli.terminal.broken_pipe import end_with_reader
+    from kvgossip.cli.watch.event_stream import end_in_order, follow, serve
+
+    _check(arguments)
+    target = _target(arguments)
+    if is_interactive():
+        _note_other_types(arguments)
+    if arguments.files is not None or arguments.command is not None:
+        from kvgossip.cli.watch.sync_loop import Keeper
+
+        keeper = Keeper(arguments)
+        serve(keeper, arguments.url, {target: keeper.take})
+    end_in_order()
+    end_with_reader()
+    target = f"{target}&keys" if arguments.keys else target
+    for event in follow(Client(arguments.url), target, only_new=arguments.only_new):
+        _print(event, arguments.output)
+    return ExitCode.OK
+
+
+def _check(arguments: argparse.Namespace) -> None:
+    """End the command if its arguments do not go together."""
+    refuse = arguments.parser.error
+    if arguments.key is not None and arguments.prefix:
+        refuse("--key and PREFIX cannot be combined")
+    if (arguments.restart or arguments.signal) and arguments.command is None:
+        refuse("--restart and --signal require --exec")
+    if arguments.files and (arguments.mv or arguments.keys):
+        refuse("--files cannot be combined with --mv or --keys")
+    if arguments.only_new and (arguments.files or arguments.restart or arguments.signal):
+        refuse("--only-new cannot be combined with --files, --restart or --signal")
+
+
+def _note_other_types(arguments: argparse.Namespace) -> None:
+    """Mention what this watch will never show."""
+    from kvgossip.cli.keys.hints import note_namesakes, note_other_types
+
+    if arguments.key is not None:
+        note_namesakes(arguments.url, arguments.key, key_kind(arguments), "is not watched")
+    else:
+        note_other_types(arguments.url, arguments.prefix, key_kind(arguments), "watched")
+
+
+def _target(arguments: argparse.Namespace) -> str:
+    from kvgossip.cli.client.client import raw
+    from kvgossip.client.http.urls import FLAG, prefix_target, target_of
+
+    if arguments.key is not None:
+        return target_of(key_kind(arguments), raw(arguments.key), {"watch": FLAG})
+    return prefix_target(key_kind(arguments), raw(arguments.prefix), {"watch": FLAG})
+
+
+def _print(event: "Event", output: str) -> None:
+    from datetime import datetime
+
+    from kvgossip.cli.terminal.names import escape_fully
+    from kvgossip.cli.terminal.output import bytes_in
+
+    kind = event["event"]
+    if output == "json":
+        print(json.dumps(event), flush=True)
+        return
+    if kind == "mark" or (output == "plain" and "key" not in event):
+        return
+    key = escape_fully(str(event.get("key", event.get("reason", ""))))
+    values = event.get("values", [event] if "type" in event else [])
+    for body in [bytes_in(value) for value in values] or [b""]:
+        value = escape_fully(body.decode("utf-8", "surrogateescape"))
+        line = f"{kind}\t{key}\t{value}" if output == "plain" else f"{kind:<8}  {key}  {value}".rstrip()
+        print(line if output == "plain" else f"{datetime.now():%H:%M:%S}  {line}", flush=True)

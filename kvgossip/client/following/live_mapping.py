@@ -1,0 +1,209 @@
+"""A mapping of keys and values that a stream keeps up to date."""
+
+import logging
+import os
+import time
+from collections.abc import Callable, Iterator, Mapping
+from json import loads
+from math import inf
+from typing import Any, ClassVar
+
+from kvgossip.client.entry import Change, Entry
+from kvgossip.client.errors import NoNode, NotReached, RequestError, Unavailable
+from kvgossip.client.following.change_tracker import Mirror
+from kvgossip.client.following.reconnect_policy import Reconnecting
+from kvgossip.client.following.snapshot_file import SavedCopy, read_copy, write_copy
+from kvgossip.client.http.node_order import Turn
+
+SAVE_S = 1.0
+"""The pause between two times that the file is written."""
+
+_NOT_JSON = (
+    "the value of %r is not JSON, so it is returned as stored. Any non-empty text is truthy, even off."
+    " Write true or false for a flag, and put strings in double quotes"
+)
+_log = logging.getLogger("kvgossip.client")
+
+
+class LiveCopy(Mapping[str, Any]):
+    """A local, read-only mapping of the keys under a prefix. Its keys do not include the prefix.
+
+    Reading it sends no request. While no node is reachable, it keeps the last values that it received.
+    """
+
+    _CALLBACK_ERRORS: ClassVar[tuple[type[BaseException], ...]] = (Exception,)
+    """What ``on_change`` may raise without ending the stream."""
+
+    def __init__(
+        self,
+        prefix: str,
+        *,
+        json: bool,
+        on_change: Callable[[str, Any], object] | None,
+        saved: str | os.PathLike[str] | None,
+    ) -> None:
+        self._mirror = Mirror(prefix)
+        self._values: dict[str, Any] = {}
+        self._entries: dict[str, Entry] = {}
+        """What the file has, and what expires."""
+        self._is_json = json
+        self._not_json: set[str] = set()
+        """The keys that a warning has named."""
+        self._problem: RequestError | None = None
+        """Why no node reports changes now."""
+        self._on_change = on_change
+        self._heard_s = -inf
+        """When a node last said that this is all."""
+        self._file = None if saved is None else os.fspath(saved)
+        self._has_unsaved = False
+        self._saved_s = -inf
+        if self._file is not None:
+            self._load(self._file)
+
+    # -- reading
+
+    def __getitem__(self, key: str) -> Any:
+        return self._current_values()[key]
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the local copy of a key's value, or ``default``. ``key`` does not include the prefix."""
+        return self._current_values().get(key, default)
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._current_values()
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(list(self._current_values()))  # it may change meanwhile
+
+    def __len__(self) -> int:
+        return len(self._current_values())
+
+    def __repr__(self) -> str:
+        return f"<{self._mirror.prefix!r}: {self._values}>"
+
+    @property
+    def age(self) -> float:
+        """Seconds since a node last confirmed that this copy is current.
+
+        It stays below about 15 while a node is reachable, and is infinite until the initial keys have
+        arrived.
+        """
+        self._current_values()
+        return max(time.monotonic() - self._heard_s, 0.0)
+
+    def _current_values(self) -> dict[str, Any]:
+        """Every read goes through here, so that a subclass can make sure that a stream is being read."""
+        return self._values
+
+    @property
+    def _is_misconfigured(self) -> bool:
+        """Whether the last request failed for a reason that waiting seldom removes, such as a wrong token."""
+        problem = self._problem
+        if isinstance(problem, NoNode):
+            return problem.status != 429  # the rate limit of a proxy
+        return problem is not None and not isinstance(problem, NotReached | Unavailable)
+
+    def _why_empty(self, turn: Turn) -> RequestError:
+        return self._problem or NotReached(f"{turn.first.shown}: timed out waiting for the initial keys")
+
+    # -- what the stream says
+
+    def _apply(self, changes: list[Change]) -> None:
+        """Apply the changes of one event. Even an event without any confirms that the copy is current."""
+        self._problem = None
+        for key, entry in changes:
+            self._change(key.removeprefix(self._mirror.prefix), entry)
+        self._has_unsaved |= bool(changes)
+        if self._mirror.is_present:
+            self._heard_s = time.monotonic()
+            if self._heard_s - self._saved_s >= SAVE_S:
+                self._save()
+
+    def _interrupted(self, reconnecting: Reconnecting, error: RequestError | None) -> float:
+        """Note that a stream has ended or could not be opened. Returns the pause before the next attempt."""
+        had_token = bool(self._mirror.token)
+        pause_s = reconnecting.pause_s(self._mirror, error)
+        if had_token == bool(self._mirror.token):  # else the watch starts over at once
+            self._problem = error
+        self._end_expired()
+        return pause_s
+
+    def _decode(self, name: str, entry: Entry) -> Any:
+        if not self._is_json:
+            return entry.value
+        try:
+            value = loads(entry.body)  # whatever its type: ``curl -d true`` stores a form
+        except (ValueError, RecursionError):
+            if name not in self._not_json:
+                self._not_json.add(name)
+                _log.warning(_NOT_JSON, entry.key)
+            return entry.value
+        self._not_json.discard(name)
+        return value
+
+    def _begin_anew(self) -> None:
+        """Ask for everything again: whoever took the last line may have stopped in the middle of it."""
+        prefix, self._problem = self._mirror.prefix, None
+        self._mirror = Mirror(prefix)
+        self._mirror.etags = {prefix + name: "" for name in self._values}
+
+    def _end_expired(self) -> None:
+        """While no node answers, values expire by the clock of this machine."""
+        now_ms = time.time() * 1_000
+        for name in [name for name, entry in self._entries.items() if (entry.expires_ms or inf) <= now_ms]:
+            self._change(name, None)
+
+    def _change(self, name: str, entry: Entry | None) -> None:
+        """``on_change`` hears nothing of a value that is written again, as it is to renew its time."""
+        before = self._values.get(name, self)  # no key has this value
+        if entry is None:
+            if before is self:
+                return
+            del self._values[name]
+            self._entries.pop(name, None)
+            self._not_json.discard(name)
+            value = None
+        else:
+            value = self._values[name] = self._decode(name, entry)
+            if self._file is not None or entry.expires_ms is not None:
+                self._entries[name] = entry
+            else:
+                self._entries.pop(name, None)
+            if self._on_change is not None and before is not self and repr(before) == repr(value):
+                return
+        if self._on_change is not None:
+            try:
+                self._on_change(name, value)
+            except self._CALLBACK_ERRORS:
+                _log.exception("on_change failed for %r", name)
+
+    # -- the file
+
+    def _save(self) -> None:
+        """Write the copy if it has news. A disk that fails does not stop the stream."""
+        if self._file is None or not self._has_unsaved or self._heard_s == -inf:  # never a part of the keys
+            return
+        self._saved_s, self._has_unsaved = time.monotonic(), False
+        age_s = self._saved_s - self._heard_s
+        try:
+            write_copy(self._file, self._mirror.prefix, SavedCopy(self._mirror.token, age_s, self._entries))
+        except OSError as error:
+            self._has_unsaved = True
+            _log.warning("the saved copy %s cannot be written: %s", self._file, error.strerror)
+
+    def _load(self, file: str) -> None:
+        """Begin with the copy, if there is one of these keys."""
+        try:
+            copy = read_copy(file, self._mirror.prefix)
+        except (OSError, ValueError) as error:
+            _log.warning("ignoring the saved copy %s: %s", file, error)
+            return
+        if copy is None:
+            return
+        for name, entry in copy.entries.items():
+            self._mirror.etags[entry.key] = entry.etag
+            self._values[name] = self._decode(name, entry)
+            self._entries[name] = entry
+        self._mirror.token = copy.token
+        self._heard_s = time.monotonic() - copy.age_s
+        self._end_expired()

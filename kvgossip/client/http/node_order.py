@@ -1,0 +1,69 @@
+"""What a client remembers about its nodes, and so in which order it tries them.
+
+Threads and signal handlers share it without a lock. Each change is one atomic step, and the worst result of
+a race is a request that tries the nodes in a less useful order.
+"""
+
+import time
+from collections.abc import Sequence
+
+from kvgossip.client.http.request import Request
+from kvgossip.client.nodes.node_url import NodeUrl
+
+AVOID_S = 30.0
+"""For this long, a node that has timed out is tried last."""
+PIN_S = 60.0
+"""For this long, a named increment with an unknown outcome waits for its node, which may be gone for good."""
+PINS_MAX = 4_096
+
+
+class Turn:
+    """Some nodes, beginning with the one that answered last."""
+
+    def __init__(self, urls: Sequence[NodeUrl]) -> None:
+        self._urls = tuple(urls)
+        self._first = 0
+        self._avoided_until_s: dict[NodeUrl, float] = {}
+        self._pins: dict[tuple[str | None, str], tuple[NodeUrl, float]] = {}
+
+    def order(self) -> tuple[NodeUrl, ...]:
+        first = self._first
+        urls = self._urls[first:] + self._urls[:first]
+        return tuple(sorted(urls, key=self.is_avoided)) if self._avoided_until_s else urls
+
+    @property
+    def first(self) -> NodeUrl:
+        return self.order()[0]
+
+    def begin_with(self, url: NodeUrl) -> None:
+        self._first = self._urls.index(url)
+        if self._avoided_until_s:
+            self._avoided_until_s.pop(url, None)
+
+    def pass_over(self, url: NodeUrl) -> None:
+        """Begin with the next one, if ``url`` is the first."""
+        if self.first == url or self._urls[self._first] == url:
+            self._first = (self._urls.index(url) + 1) % len(self._urls)
+
+    def avoid(self, url: NodeUrl) -> None:
+        """Remember that a node has timed out, so that later requests do not wait for it, too."""
+        self._avoided_until_s[url] = time.monotonic() + AVOID_S
+
+    def is_avoided(self, url: NodeUrl) -> bool:
+        until_s = self._avoided_until_s.get(url)
+        return until_s is not None and time.monotonic() < until_s
+
+    def pin(self, request: Request, url: NodeUrl) -> None:
+        """Remember which node may have applied a request with an ``Idempotency-Key``."""
+        if len(self._pins) >= PINS_MAX:
+            for name in list(self._pins)[: PINS_MAX // 2]:
+                self._pins.pop(name, None)
+        self._pins[request.idempotency_key, request.target] = url, time.monotonic() + PIN_S
+
+    def unpin(self, request: Request) -> None:
+        self._pins.pop((request.idempotency_key, request.target), None)
+
+    def pinned_node(self, request: Request) -> NodeUrl | None:
+        """The node that a repeat of this request must go to, if any."""
+        pin = self._pins.get((request.idempotency_key, request.target)) if self._pins else None
+        return pin[0] if pin is not None and time.monotonic() < pin[1] else None

@@ -1,0 +1,283 @@
+"""Parses one HTTP/1.x response without any I/O, for both the synchronous and the ``asyncio`` connection.
+
+The parser is fed the bytes of a connection in pieces of any size, and returns the body as it arrives. It
+holds at most ``HEAD_BYTES_MAX`` between two calls. Something that is not HTTP is rejected by its first bytes,
+so a client does not wait for a server that will never finish a response.
+
+A response whose end is ambiguous is an error, because the next response on the connection would be misread.
+So is a compressed body, which the client never requests and would mistake for the value.
+Bare line feeds and folded header lines are accepted, since old proxies send them.
+
+Most responses are small and arrive in one piece. ``parse_whole`` reads those with a single pattern, and
+leaves all others to ``ResponseParser``. A fuzz test holds the two to the same results.
+
+Sources: RFC 9112, sections 2.2 (line ends), 4 (the status line), 5.2 (folding), 6.3 (the length of a body),
+7.1 (chunks) and 9.3 (persistence).
+"""
+
+import re
+from collections.abc import Callable
+
+from kvgossip.client.http.headers import Headers
+from kvgossip.client.http.request import PROBLEM_TYPE, Reply
+
+HEAD_BYTES_MAX = 256 << 10
+"""The limit on the status line and the headers. A session token can take 65 KiB of it."""
+INTERIM_RESPONSES_MAX = 16
+"""The limit on the 1xx responses, such as ``103 Early Hints``, that precede the final one."""
+CHUNK_LINE_BYTES_MAX = 4 << 10
+"""The limit on the line before a chunk, and on each trailer."""
+TRAILERS_MAX = 100
+
+# Groups are not repeated possessively, which gives wrong results before Python 3.11.5.
+_TEXT = rb"[^\0\r\n]*+"
+_STATUS_LINE = rb"HTTP/1\.([0-9]) +([1-9][0-9][0-9])(?:[ \t]%b)?\r?\n" % _TEXT
+_HEAD = re.compile(_STATUS_LINE + rb"(?:[!-9;-~]++:%b\r?\n)*\r?\n" % _TEXT)
+_HEAD_START = re.compile(_STATUS_LINE)
+_HEAD_END = re.compile(rb"\n\r?\n")
+_FOLD = re.compile(rb"\r?\n[ \t]+")
+_FRAMING = re.compile(r"\n(content-length|content-encoding|transfer-encoding|connection):(.*)")
+_CHUNK_SIZE = re.compile(rb"([0-9A-Fa-f]{1,16})[ \t]*(?:;.*|\r?)")
+_LENGTH_DIGITS_MAX = 19
+_VERSION_START = b"HTTP/1."
+
+_USUAL_FIELDS = (
+    rb"(?:[ABD-SU-Zabd-su-z][!-9;-~]*+:[ -~]*+\r\n"
+    rb"|Content-(?:Security-Policy|Type):[ -~]*+\r\n|Cache-Control:[ -~]*+\r\n|Connection: keep-alive\r\n)*"
+)
+"""Headers that do not frame or encode the body, or close the connection. Those that do begin with C or T."""
+_USUAL_HEAD = re.compile(
+    rb"HTTP/1\.1 ([2-5][0-9][0-9]) [ -~]*+\r\n%b(?:Content-Length: ([0-9]{1,9})\r\n%b)?\r\n"
+    % (_USUAL_FIELDS, _USUAL_FIELDS)
+)
+
+
+class ResponseError(Exception):
+    """The server did not send a valid response. The connection cannot be used again."""
+
+
+class NotHttp(ResponseError):
+    """The status line or the headers are malformed, or exceed a limit."""
+
+
+class BrokenResponse(ResponseError):
+    """The response ended too early, or its chunks are malformed."""
+
+
+class EncodedResponse(ResponseError):
+    """The body has a content coding, or a transfer coding other than ``chunked``."""
+
+    def __init__(self, header: str, codings: list[str]) -> None:
+        super().__init__(f"{header} {', '.join(codings)[:80]!r}")
+
+
+def parse_whole(method: str, data: bytes) -> Reply | None:
+    """Return the response if ``data`` is exactly one of the usual form, which leaves the connection open."""
+    head = _USUAL_HEAD.match(data, 0, HEAD_BYTES_MAX)
+    if head is None:
+        return None
+    status, body = int(head[1]), data[head.end() :]
+    length = 0 if method == "HEAD" or status in (204, 304) else head[2]
+    if length is None or int(length) != len(body):
+        return None
+    return tuple.__new__(Reply, (status, Headers(head[0].decode("latin-1")), body, None))  # saves a call
+
+
+class ResponseParser:
+    """The response to one request."""
+
+    __slots__ = (
+        "_interim_count",
+        "_is_head",
+        "_left",
+        "_pending",
+        "_step",
+        "headers",
+        "is_complete",
+        "is_reusable",
+        "status",
+    )
+    headers: Headers
+    """Available once ``status`` is."""
+
+    def __init__(self, method: str) -> None:
+        self.status = 0
+        """0 until the headers of the final response have arrived."""
+        self.is_complete = False
+        self.is_reusable = False
+        """Whether the connection may carry another request once this response is complete."""
+        self._is_head = method == "HEAD"
+        self._interim_count = 0
+        self._pending = bytearray()
+        """The start of a head, or of a line of a chunked body."""
+        self._left = 0
+        """The bytes that remain of the body or the chunk, or the number of trailers that may still follow."""
+        self._step: _Step = ResponseParser._read_head
+
+    def feed(self, data: bytes) -> bytes:
+        """Take the next bytes of the connection, and return the part of the body that they contain.
+
+        Empty ``data`` means that the server has closed the connection. Raises ``ResponseError``, or
+        ``ConnectionResetError`` if it did so without sending anything.
+        """
+        if not data:
+            self._end_connection()
+        parts: list[bytes] = []
+        at, end = 0, len(data)
+        while at < end:
+            if self.is_complete:  # the rest is not a response to any request
+                self.is_reusable = False
+                break
+            at = self._step(self, data, at, parts)
+        return b"".join(parts)
+
+    def _end_connection(self) -> None:
+        self.is_reusable = False
+        if self.is_complete or self._step is ResponseParser._read_until_closed:
+            self.is_complete = True
+        elif self.status or _HEAD_START.match(self._pending):
+            raise BrokenResponse
+        else:
+            raise NotHttp if self._pending else ConnectionResetError
+
+    # Each step consumes some of ``data`` from the index ``at`` on, and returns the index of the rest.
+
+    def _read_head(self, data: bytes, at: int, parts: list[bytes]) -> int:
+        head, at = self._collect_head(data, at)
+        if head is None:
+            return at
+        status = int(head[2])
+        if status >= 200:
+            self.status, self.headers = status, Headers(head[0].decode("latin-1"))
+            self._begin_body(is_http_1_0=head[1] == b"0")
+            return at
+        self._interim_count += 1
+        if status == 101 or self._interim_count > INTERIM_RESPONSES_MAX:  # 101 switches to another protocol
+            raise NotHttp
+        return at
+
+    def _collect_head(self, data: bytes, at: int) -> tuple[re.Match[bytes] | None, int]:
+        """Return the unfolded head, or None until it ends, and the index of the rest."""
+        pending = self._pending
+        known = len(pending)
+        pending += data[at : at + HEAD_BYTES_MAX - known]
+        if not _VERSION_START.startswith(pending[: len(_VERSION_START)]):
+            raise NotHttp
+        end = _HEAD_END.search(pending, max(known - 2, 0))
+        if end is None:
+            ends_first_line = pending.find(b"\n", known) >= 0 and pending.find(b"\n", 0, known) < 0
+            if len(pending) >= HEAD_BYTES_MAX or (ends_first_line and not _HEAD_START.match(pending)):
+                raise NotHttp
+            return None, len(data)
+        size = end.end()
+        head = _HEAD.fullmatch(_FOLD.sub(b" ", pending[:size])) if _HEAD_START.match(pending) else None
+        if head is None:
+            raise NotHttp
+        pending.clear()
+        return head, at + size - known
+
+    def _begin_body(self, *, is_http_1_0: bool) -> None:
+        length = None
+        transfer_codings: list[str] = []
+        content_codings: list[str] = []
+        options = ""
+        for name, value in _FRAMING.findall(self.headers.text.lower()):
+            if name == "connection":
+                options += value
+            elif name == "transfer-encoding":
+                transfer_codings += _codings_of(value)
+            elif name == "content-encoding":
+                content_codings += _codings_of(value)
+            elif length is None:
+                length = value.strip()
+            elif length != value.strip():
+                raise NotHttp
+        self.is_reusable = "close" not in options and (not is_http_1_0 or "keep-alive" in options)
+        if self._is_head or self.status in (204, 304) or (length == "0" and not transfer_codings):
+            self.is_complete = True
+        elif transfer_codings not in ([], ["chunked"]):
+            raise EncodedResponse("Transfer-Encoding", transfer_codings)
+        elif any(content_codings) and not self._is_error_page():
+            raise EncodedResponse("Content-Encoding", content_codings)
+        elif transfer_codings:
+            self._step = ResponseParser._read_chunk_size
+        elif length is None:
+            self._step = ResponseParser._read_until_closed
+        elif length.isdecimal() and len(length) <= _LENGTH_DIGITS_MAX:
+            self._left, self._step = int(length), ResponseParser._read_counted
+            self.is_complete = not self._left
+        else:
+            raise NotHttp
+
+    def _is_error_page(self) -> bool:
+        """Whether this is a proxy's own error or redirect, of which callers use only status and headers."""
+        return self.status > 300 and self.headers.media_type != PROBLEM_TYPE
+
+    def _read_counted(self, data: bytes, at: int, parts: list[bytes]) -> int:
+        part = data[at : at + self._left]
+        parts.append(part)
+        self._left -= len(part)
+        self.is_complete = not self._left
+        return at + len(part)
+
+    def _read_until_closed(self, data: bytes, at: int, parts: list[bytes]) -> int:
+        parts.append(data[at:])
+        return len(data)
+
+    def _read_chunk_size(self, data: bytes, at: int, parts: list[bytes]) -> int:
+        line, at = self._collect_line(data, at)
+        if line is not None:
+            size = _CHUNK_SIZE.fullmatch(line)
+            if size is None:
+                raise BrokenResponse
+            self._left, self._step = int(size[1], 16), ResponseParser._read_chunk
+            if not self._left:
+                self._left, self._step = TRAILERS_MAX, ResponseParser._read_trailer
+        return at
+
+    def _read_chunk(self, data: bytes, at: int, parts: list[bytes]) -> int:
+        part = data[at : at + self._left]
+        parts.append(part)
+        self._left -= len(part)
+        if not self._left:
+            self._step = ResponseParser._read_chunk_end
+        return at + len(part)
+
+    def _read_chunk_end(self, data: bytes, at: int, parts: list[bytes]) -> int:
+        line, at = self._collect_line(data, at)
+        if (self._pending if line is None else line) not in (b"", b"\r"):
+            raise BrokenResponse
+        if line is not None:
+            self._step = ResponseParser._read_chunk_size
+        return at
+
+    def _read_trailer(self, data: bytes, at: int, parts: list[bytes]) -> int:
+        line, at = self._collect_line(data, at)
+        if line in (b"", b"\r"):
+            self.is_complete = True
+        elif line is not None:
+            self._left -= 1
+            if self._left < 0:
+                raise BrokenResponse
+        return at
+
+    def _collect_line(self, data: bytes, at: int) -> tuple[bytes | None, int]:
+        """Return a line without its line feed, or None until that arrives, and the index of the rest."""
+        pending = self._pending
+        end = data.find(b"\n", at)
+        if len(pending) + (len(data) if end < 0 else end) - at > CHUNK_LINE_BYTES_MAX:
+            raise BrokenResponse
+        if end < 0:
+            pending += data[at:]
+            return None, len(data)
+        line = bytes(pending) + data[at:end]
+        pending.clear()
+        return line, end + 1
+
+
+def _codings_of(value: str) -> list[str]:
+    return [coding for coding in map(str.strip, value.split(",")) if coding != "identity"]
+
+
+_Step = Callable[[ResponseParser, bytes, int, list[bytes]], int]
+"""An unbound method, because a bound one would make every parser a reference cycle."""

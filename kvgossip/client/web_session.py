@@ -1,0 +1,124 @@
+"""The stored web session of one browser, shared by the Flask and Django back ends.
+
+The cookie is ``ID.TOKEN``. The ID is a random secret, so only its hash appears in a key. The token
+(``Client.session``) gives the browser read-your-writes consistency at whichever worker and node it reaches.
+
+A logout must be final. Updates are conditional, so a node that has seen the delete refuses them. But
+conditions are local: another node may accept an update just before the delete reaches it, or during a network
+partition, and last-write-wins would then restore the session. So a logout also writes a *revocation marker*
+that no update touches, and a session with a marker never loads. The marker is the ``mv`` key with the
+session's name. It thus needs no further permission, and does not appear in a listing of the sessions.
+"""
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import sha256
+
+from kvgossip.client.client import Client
+from kvgossip.client.entry import Entry
+from kvgossip.client.errors import Conflict, TooFewCopies, Unavailable
+from kvgossip.client.retry import clamp_ttl, renew, version_of
+
+MARKER_MARGIN_S = 86_400
+"""How much longer a marker lasts than its session, which a partitioned node may go on renewing."""
+TOKEN_LENGTH_MAX = 8_192
+"""A longer token cannot have come from a cookie that we set, and a node might refuse the header."""
+STALLED_READ_S = 0.75
+"""A read that took this long probably waited for a write that was lost with its node."""
+
+
+def split_cookie(cookie: str) -> tuple[str, str]:
+    """Return the ID, which never contains a dot, and the token."""
+    id_, _, token = cookie.partition(".")
+    return id_, token if len(token) <= TOKEN_LENGTH_MAX else ""
+
+
+def hash_id(id_: str) -> str:
+    return sha256(id_.encode(errors="surrogatepass")).hexdigest()
+
+
+def read_for(client: Client, token: str, key: str) -> tuple[Entry | None, Client]:
+    """Read ``key`` for a browser with this token. Return the value and the client to continue with.
+
+    If no node has all the writes that the token names, it is dropped even by a strict client: the browser
+    would otherwise send it, and fail, for ever.
+    """
+    resumed = client.resume(token)
+    try:
+        return resumed.get_entry(key), resumed
+    except Unavailable as error:
+        if error.problem != "behind":
+            raise
+    resumed = client.resume()
+    return resumed.get_entry(key), resumed
+
+
+class Visitor:
+    """One session in the store, as one request sees it."""
+
+    def __init__(self, client: Client, token: str, key: str, legacy_key: str | None = None) -> None:
+        """``legacy_key``: where an earlier release would have stored this session."""
+        self.client = client.resume(token)
+        self.key = key
+        self.has_stalled = False
+        """True if the cookie should be set again, so that the next request does not wait for its token."""
+        self._legacy_key = legacy_key
+        self._expires_ms = 0
+
+    def load(self) -> Entry | None:
+        """Return the session, or None if it never existed, has expired or was revoked."""
+        token, began_s = self.client.session, time.monotonic()
+        for key in self._keys():
+            entry, self.client = read_for(self.client, self.client.session, key)
+            if entry is not None:
+                break
+        if token and time.monotonic() - began_s >= STALLED_READ_S:
+            self.has_stalled = True
+        if entry is None:
+            return None
+        if self.is_revoked():
+            with suppress(Unavailable):  # the marker is enough if the node takes no writes
+                self.client.delete(entry.key, repeat=True)
+            return None
+        self._expires_ms = entry.expires_ms or 0
+        return entry
+
+    def update(self, body: bytes, content_type: str, ttl: float, *, replaces: Entry | None = None) -> bool:
+        """Store the session if it still exists, at the version ``replaces`` if given. False otherwise."""
+        if_match = "*" if replaces is None else version_of(replaces)
+        for key in self._keys():
+            with suppress(Conflict):
+                self.client.set(key, body, type=content_type, ttl=ttl, if_match=if_match, repeat=True)
+                return True
+        return False
+
+    def renew(self, ttl: float) -> bool:
+        """Give the session a new TTL without overwriting concurrent changes. False if it is gone."""
+
+        def rewrite() -> bool:
+            while (entry := self.load()) is not None:
+                if self.update(entry.body, entry.type, ttl, replaces=entry):
+                    return True
+            return False
+
+        return any(renew(self.client, key, ttl, rewrite) for key in self._keys())
+
+    def revoke(self, lifetime_s: float) -> None:
+        """End the session for good. ``lifetime_s``: the TTL that a concurrent request would give it.
+
+        Waits up to a second for a second node, so that the logout survives the loss of this one.
+        """
+        for key in dict.fromkeys(self._keys()):
+            self.client.delete(key, repeat=True)
+        left_s = self._expires_ms / 1_000 - time.time()
+        ttl = clamp_ttl(max(lifetime_s, left_s, 0) + MARKER_MARGIN_S)
+        with suppress(TooFewCopies):
+            self.client.mv.set(self.key, "revoked", ttl=ttl, copies=2, repeat=True)
+
+    def is_revoked(self) -> bool:
+        return bool(self.client.mv.get(self.key).entries)
+
+    def _keys(self) -> Sequence[str]:
+        """The keys to try. The first comes twice, since a session may move there between two attempts."""
+        return (self.key,) if self._legacy_key is None else (self.key, self._legacy_key, self.key)

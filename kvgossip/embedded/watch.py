@@ -1,0 +1,66 @@
+"""Gives the client's watches the events of a node in the same process."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from math import inf
+from time import monotonic
+
+from kvgossip.client.following.subscription import Event
+from kvgossip.client.http.async_pool import AsyncAsker
+from kvgossip.client.http.headers import Headers
+from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.request import Reply, Request
+from kvgossip.client.nodes.credentials import Access
+from kvgossip.client.nodes.node_url import NodeUrl
+from kvgossip.client.settings import TIMEOUT_S
+from kvgossip.embedded.results import entry_of, error_of, name_in
+from kvgossip.errors import KvGossipError
+from kvgossip.model.ids import Kind
+from kvgossip.runtime.node import Node
+from kvgossip.service.caller import Caller
+from kvgossip.service.watch import HEARTBEAT_S, Watcher, keys_target
+
+POLL_S = 0.01
+_THIS_NODE = NodeUrl(False, "", 0, "", None, "the node in this process")
+
+
+async def wait_until_ready(node: Node, limit_s: float = inf) -> None:
+    """A node that has just found others copies their data, and serves nothing meanwhile."""
+    until_s = monotonic() + limit_s
+    while not node.is_ready and monotonic() < until_s:
+        await asyncio.sleep(POLL_S)
+
+
+class DirectWatches(AsyncAsker):
+    """Takes the place of the connections, which only watches still use."""
+
+    def __init__(self, node: Node) -> None:
+        super().__init__(Turn([_THIS_NODE]), timeout_s=TIMEOUT_S, access=Access())
+        self._caller = Caller(node)
+
+    async def ask(self, request: Request) -> Reply:
+        assert request.operation is not None
+        prefix, token = request.operation.key, request.operation.token or ""
+        await wait_until_ready(self._caller.node, TIMEOUT_S)
+        events = self._events(str(prefix).encode(), token)
+        await anext(events)  # a watch that cannot begin fails here
+        return Reply(200, Headers(), b"", events)
+
+    async def _events(self, prefix: bytes, token: str) -> AsyncIterator[Event]:
+        watcher = None
+        try:
+            watcher = Watcher(self._caller, keys_target(self._caller, (Kind.KV,), prefix), token=token)
+            yield {}
+            while watcher.ended is None:
+                events = await watcher.next_events(HEARTBEAT_S)
+                for name, token_after, view, *_ in [watcher.heartbeat()] if events is None else events:
+                    event: Event = {"event": name, "token": token_after or ""}
+                    if view is not None:
+                        event |= {"key": name_in(view), "entry": entry_of(name_in(view), view)}
+                    yield event
+            yield {"event": "end"}
+        except KvGossipError as error:
+            raise error_of(error) from None
+        finally:
+            if watcher is not None:
+                watcher.close()

@@ -1,0 +1,121 @@
+"""Covers: which writes of one key somebody has seen, or knows to be superseded.
+
+An ``mv`` entry has a cover, and the context that a client carries is one. A cover is a set of dots, kept as
+runs of counters for each replica. The runs that begin at 1 are its *vector*, a version vector as in the
+literature. All others are its *cloud*: dots that were seen without those before them.
+
+A vector alone would claim too much. Suppose Bob and Alice write to one key, and Bob has not been shown her
+value. His context must cover his own write and not hers, although both writes may be dots of one replica, and
+hers the lower one.
+
+**A write covers a run, not a dot.** The write ``d`` of replica ``r`` covers ``p + 1`` to ``d``, where ``p``
+is the greatest counter of ``r`` that its entry covered before. Only ``r`` issues such dots, and this entry
+has all that it issued for the key, so no other write lies in between. Therefore a cloud *melts* into the
+vector as soon as what is missing arrives, and a client that is alone on a key never has one.
+
+Source: version vectors with exceptions (Malkhi, Terry, "Concise Version Vectors in WinFS", 2005) keep the
+holes; here the runs are kept, because a hole is the usual case: counters are node-wide.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.intervals import Runs, check_runs, extended, holds, holds_all, united
+from kvgossip.model.ids import ReplicaId
+
+
+@dataclass(frozen=True, slots=True)
+class Cover:
+    """An immutable set of dots of one key."""
+
+    runs: Mapping[ReplicaId, Runs] = field(default_factory=dict)
+
+    @staticmethod
+    def up_to(dots: Iterable[Dot]) -> "Cover":
+        """The vector that covers, for each replica, all dots up to the greatest one in ``dots``."""
+        counters: dict[ReplicaId, int] = {}
+        for replica, counter in dots:
+            if counters.get(replica, 0) < counter:
+                counters[replica] = counter
+        return Cover({replica: ((1, counter),) for replica, counter in counters.items()})
+
+    def __bool__(self) -> bool:
+        return bool(self.runs)
+
+    @property
+    def vector(self) -> tuple[Dot, ...]:
+        """The last dot of each run that begins at 1, in order of replica."""
+        return tuple(
+            Dot(replica, runs[0][1]) for replica, runs in sorted(self.runs.items()) if runs[0][0] == 1
+        )
+
+    @property
+    def cloud(self) -> tuple[tuple[ReplicaId, int, int], ...]:
+        """(replica, first, last) of every other run, in order."""
+        return tuple(
+            (replica, first, last)
+            for replica in sorted(self.runs)
+            for first, last in self.runs[replica]
+            if first > 1
+        )
+
+    def covers(self, dot: Dot) -> bool:
+        runs = self.runs.get(dot[0])
+        return runs is not None and holds(runs, dot[1])
+
+    def includes(self, other: "Cover") -> bool:
+        """True if this covers every dot that ``other`` covers."""
+        return all(holds_all(self.runs.get(replica, ()), runs) for replica, runs in other.runs.items())
+
+    def greatest(self, replica: ReplicaId) -> int:
+        """The greatest counter covered of ``replica``; 0 if there is none."""
+        runs = self.runs.get(replica)
+        return runs[-1][1] if runs else 0
+
+    def last_dots(self) -> list[Dot]:
+        """The last dot of each run: the only one in a run that is certainly a write of this key."""
+        return [Dot(replica, last) for replica, runs in self.runs.items() for _, last in runs]
+
+    def join(self, other: "Cover") -> "Cover":
+        """The dots of both; the same object if ``other`` brings nothing."""
+        changed: dict[ReplicaId, Runs] = {}
+        for replica, theirs in other.runs.items():
+            mine = self.runs.get(replica, ())
+            if mine != theirs:
+                joined = united(mine, theirs)
+                if joined != mine:
+                    changed[replica] = joined
+        return Cover({**self.runs, **changed}) if changed else self
+
+    def with_run(self, replica: ReplicaId, first: int, last: int) -> "Cover":
+        """This cover with the dots of ``replica`` from ``first`` to ``last`` added."""
+        return Cover({**self.runs, replica: extended(self.runs.get(replica, ()), first, last)})
+
+    def with_dots(self, dots: Iterable[Dot]) -> "Cover":
+        """This cover with ``dots`` added, but not the dots below them."""
+        cover = self
+        for replica, counter in dots:
+            cover = cover.with_run(replica, counter, counter)
+        return cover
+
+    def bounded(self, cloud_runs_max: int, *, newest_of: ReplicaId) -> "Cover":
+        """This cover with at most ``cloud_runs_max`` runs in its cloud.
+
+        The lowest runs are dropped, but never the newest run of the replica ``newest_of``.
+        """
+        cloud = self.cloud
+        excess = len(cloud) - cloud_runs_max
+        if excess <= 0:
+            return self
+        newest = (newest_of, *self.runs.get(newest_of, ((0, 0),))[-1])
+        dropped = set([run for run in sorted(cloud, key=lambda run: run[2]) if run != newest][:excess])
+        kept = {
+            replica: tuple(run for run in runs if (replica, *run) not in dropped)
+            for replica, runs in self.runs.items()
+        }
+        return Cover({replica: runs for replica, runs in kept.items() if runs})
+
+    def check_invariants(self) -> None:
+        for runs in self.runs.values():
+            check_runs(runs)

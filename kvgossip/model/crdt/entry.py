@@ -1,0 +1,49 @@
+"""The union of all kinds of entry, and how two of the same kind merge.
+
+A further kind takes a file beside ``kv.py`` and ``mv.py``, a member of ``Kind`` and of ``Entry``, and its
+bytes in ``encoding.py``. Above this layer local writes (``node/write_path/``), the recount and the HTTP API have
+to know it; stores and protocols do not.
+"""
+
+from kvgossip.model.crdt.counter import CountedEntry, merge_counted
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.value import Value
+
+Entry = KvEntry | MvEntry | CountedEntry | EndRow
+
+
+def merge_entries(mine: Entry | None, theirs: Entry) -> Entry:
+    """The join of two entries of one key. Returns the object ``mine`` exactly if ``theirs`` was no news.
+
+    Commutative, associative, idempotent. The answer to "was this news?" is what keeps gossip from echoing.
+    """
+    if mine is None:
+        return theirs
+    if isinstance(mine, KvEntry) and isinstance(theirs, KvEntry):
+        return mine.merge(theirs)
+    if isinstance(mine, MvEntry) and isinstance(theirs, MvEntry):
+        return mine.merge(theirs)
+    if isinstance(mine, EndRow):
+        assert isinstance(theirs, EndRow)  # the key tells what is a whole
+        return mine.merge(theirs)
+    assert not isinstance(theirs, EndRow)
+    return merge_counted(mine, theirs)
+
+
+def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
+    """The values that a read at ``wall_ms`` sees, in order of dot."""
+    live = entry.live(wall_ms)
+    if live is None:
+        return ()
+    if isinstance(live, Value):
+        return (live,)
+    return tuple(sibling.value for sibling in live if sibling.value is not None)
+
+
+def is_renewal(mine: Entry | None, merged: Entry) -> bool:
+    """True if ``merged`` took the place of ``mine``, and nothing has changed but when the value expires."""
+    if mine is None or isinstance(merged, MvEntry | EndRow):
+        return False
+    return mine.unrenewed() == merged.unrenewed()

@@ -1,0 +1,69 @@
+"""The end of a number, a set or a map: when it expires, as a whole.
+
+What has many writers has one end for all that they have written, also for what others add at the same time.
+``at_ms`` is a time: once it has come, all is over that was written before it. ``before`` is a stamp: what was
+written before that is over at once.
+
+The merge takes ``at_ms`` from the end that was written later, and the greater ``before`` of the two. So a
+renewal on the other side of a cut moves the time, and brings back nothing that was deleted as a whole or had
+ended before.
+"""
+
+from typing import NamedTuple
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at, stamp_ms
+
+
+class End(NamedTuple):
+    """Written by ``dot`` with ``stamp``."""
+
+    dot: Dot
+    stamp: Stamp
+    at_ms: int
+    """0 for never."""
+    before: Stamp
+
+    def cut(self, wall_ms: int) -> Stamp:
+        """At ``wall_ms`` all is over that has an earlier stamp than this one."""
+        has_come = 0 < self.at_ms <= wall_ms
+        return max(self.before, stamp_at(self.at_ms)) if has_come else self.before
+
+    def is_before(self, other: "End") -> bool:
+        """True if ``other`` decides the time when both are merged."""
+        return self._rank() < other._rank()
+
+    def revoked(self) -> "End":
+        """An end without a time that wins every merge with this one. All nodes make the same one.
+
+        Its stamp is not above that of the write that replaced this end, whichever that was.
+        """
+        return self._replace(stamp=Stamp(min(self.stamp + 1, STAMP_MAX)), at_ms=0)
+
+    def _rank(self) -> tuple[object, ...]:
+        return (self.stamp, self.dot, self.at_ms)
+
+
+def merge_ends(mine: End | None, theirs: End | None) -> End | None:
+    """The join of two ends; the object ``mine`` exactly if ``theirs`` was no news."""
+    if mine is None or theirs is None:
+        return mine or theirs
+    last, before = (theirs if theirs._rank() > mine._rank() else mine), max(mine.before, theirs.before)
+    return last if last.before == before else last._replace(before=before)
+
+
+def next_end(old: End | None, dot: Dot, stamp: Stamp, at_ms: int, *, wall_ms: int) -> End:
+    """The end that a write gives: at ``at_ms``, 0 for never. What had ended by then stays so.
+
+    It comes after the stamp of the write, which may be ahead of the clock.
+    """
+    at_ms = max(at_ms, stamp_ms(stamp) + 1) if at_ms else 0
+    written = End(dot, stamp, at_ms, STAMP_ZERO if old is None else old.cut(wall_ms))
+    merged = merge_ends(old, written)
+    assert merged is not None
+    return merged
+
+
+def is_passed(end: End | None, stamp: Stamp, wall_ms: int) -> bool:
+    """True if an end is still ahead, and a write with ``stamp`` would come after it all the same."""
+    return end is not None and wall_ms < end.at_ms and stamp >= stamp_at(end.at_ms)

@@ -1,0 +1,154 @@
+"""Canonical bytes of entries and clocks: each state has exactly one encoding, and no other decodes.
+
+All numbers are big-endian and of fixed width, sequences are sorted, and the decoder accepts exactly what the
+encoder makes, so there is nothing to normalise and no second encoding of anything. The first byte is the
+version of the format. ``tests/model/test_golden.py`` fails if any of these bytes change.
+
+    kv     = version flags stamp replica counter [expires] [touch] type-length type body
+    touch  = stamp replica counter expires
+    mv     = 1 count (replica counter)* count sibling*
+           | 2 count (replica counter)* count (replica first last)* count sibling*    with a cloud
+    sibling= replica counter stamp flags [expires] type-length type body-length body
+    clock  = version count (replica count (first last)*)*
+
+``flags``: bit 0 tombstone (then only a touch follows), bit 1 expires, bit 2 touch. The expiry in a touch
+counts in place of the first one. Numbers with a tally and the rows of sets and maps have formats of their own
+(``model/encoding/counters.py``). Decoding is total: whatever the bytes, it returns a value or raises
+``EncodingError``.
+"""
+
+import struct
+from collections.abc import Callable
+
+from kvgossip.config import CLOCK_RANGES_MAX
+from kvgossip.errors import EncodingError
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.intervals import Runs
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.counter import CountedEntry, Plain
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.encoding.counters import (
+    COUNTED_FORMAT,
+    decode_counted,
+    decode_end_row,
+    encode_counted,
+    encode_end_row,
+)
+from kvgossip.model.encoding.registers import (
+    ascending,
+    decode_kv,
+    decode_mv,
+    encode_kv,
+    encode_mv,
+    require,
+    require_format,
+)
+from kvgossip.model.ids import Key, Kind, ReplicaId, is_whole
+
+CLOCK_FORMAT = 1
+
+_KV, _MV = int(Kind.KV), int(Kind.MV)
+_COUNTED = bytes([COUNTED_FORMAT])
+_NO_STAMP = bytes(8)
+_RANGE = struct.Struct(">QQ")
+_REPLICA_RANGES = struct.Struct(">QH")
+_U32 = struct.Struct(">I")
+
+
+def encode_entry(entry: Entry) -> bytes:
+    """The canonical bytes of any entry."""
+    if isinstance(entry, KvEntry):
+        return encode_kv(entry)
+    if isinstance(entry, CountedEntry):
+        return encode_counted(entry, _encode_plain)
+    return encode_end_row(entry) if isinstance(entry, EndRow) else encode_mv(entry)
+
+
+def decode_entry(key: Key, data: bytes) -> Entry:
+    """The entry of ``key`` in ``data``. Raises ``EncodingError``."""
+    try:
+        decode_plain = _PLAIN_DECODERS[key[0]]
+        if data[0] == COUNTED_FORMAT:
+            return decode_counted(data, decode_plain)
+        return decode_end_row(data) if key[0] > _MV and is_whole(key) else decode_plain(data)
+    except (struct.error, IndexError, UnicodeDecodeError) as error:
+        raise EncodingError(f"the entry ends early or is garbled: {error}") from None
+
+
+def written_bytes(entry: Entry, data: bytes) -> bytes:
+    """The bytes by which clients tell versions of an entry apart: ``data``, its own, without renewals."""
+    written = entry.unrenewed()
+    return data if written is entry else encode_entry(written)
+
+
+def peek_stamp(key: Key, data: bytes) -> Stamp:
+    """The stamp of a plain ``kv`` entry, which decides which of two is the later; 0 for any other entry.
+
+    ``data`` is canonical, so there is nothing to check.
+    """
+    return Stamp(int.from_bytes(peek_stamp_bytes(key, data)))
+
+
+def peek_stamp_bytes(key: Key, data: bytes) -> bytes:
+    """The eight bytes of what ``peek_stamp`` returns, big-endian."""
+    if key[0] != _KV or data[:1] == _COUNTED:
+        return _NO_STAMP
+    return data[2:10].rjust(8, b"\0")
+
+
+def encode_clock(clock: NodeClock) -> bytes:
+    parts = [bytes([CLOCK_FORMAT]), _U32.pack(len(clock.ranges))]
+    for replica in sorted(clock.ranges):
+        ranges = clock.ranges[replica]
+        parts.append(_REPLICA_RANGES.pack(replica, len(ranges)))
+        parts += [_RANGE.pack(first, last) for first, last in ranges]
+    return b"".join(parts)
+
+
+def decode_clock(data: bytes) -> NodeClock:
+    """Raises ``EncodingError`` if ``data`` is not a canonical clock."""
+    try:
+        clock, end = _decode_clock(data)
+    except (struct.error, IndexError) as error:
+        raise EncodingError(f"the clock ends early: {error}") from None
+    require(end == len(data), "bytes follow the clock")
+    return clock
+
+
+def _encode_plain(entry: Plain) -> bytes:
+    return encode_kv(entry) if isinstance(entry, KvEntry) else encode_mv(entry)
+
+
+_PLAIN_DECODERS: dict[int, Callable[[bytes], Plain]] = {
+    Kind.KV.value: decode_kv,
+    Kind.MV.value: decode_mv,
+    Kind.SET.value: decode_mv,
+    Kind.MAP.value: decode_mv,
+    Kind.RECEIPT.value: decode_kv,
+    Kind.RECORD.value: decode_kv,
+    Kind.POLICY.value: decode_kv,
+    Kind.PURGE.value: decode_kv,
+}
+"""What decodes a plain entry of each kind, by the first byte of the key."""
+
+
+def _decode_clock(data: bytes) -> tuple[NodeClock, int]:
+    require_format(data[0], CLOCK_FORMAT, "clock")
+    (count,) = _U32.unpack_from(data, 1)
+    end = 5
+    clock: dict[ReplicaId, Runs] = {}
+    previous = 0
+    for _ in range(count):
+        replica, range_count = _REPLICA_RANGES.unpack_from(data, end)
+        end += _REPLICA_RANGES.size
+        require(replica > previous, "the clock is not in order of replica, or names replica 0")
+        require(1 <= range_count <= CLOCK_RANGES_MAX, "no ranges, or too many")
+        ranges = tuple(_RANGE.unpack_from(data, end + i * _RANGE.size) for i in range(range_count))
+        end += range_count * _RANGE.size
+        bounds = [bound for first, last in ranges for bound in (first, last + 1)]
+        require(bounds[0] > 0 and ascending(bounds), "ranges overlap, touch or are reversed")
+        clock[ReplicaId(replica)] = ranges
+        previous = replica
+    return NodeClock(clock), end

@@ -1,0 +1,267 @@
+"""The bytes of plain entries: ``kv`` and ``mv``. See ``model/encoding/entries.py`` for the rules."""
+
+import struct
+from collections.abc import Sequence
+
+from kvgossip.config import STAMP_MS_MAX
+from kvgossip.errors import EncodingError
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
+from kvgossip.model.causality.intervals import Runs
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.lww_register import KvEntry, Touch
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
+from kvgossip.model.ids import ReplicaId
+
+ENTRY_FORMAT = 1
+CLOUD_FORMAT = 2
+"""The format of an ``mv`` entry whose cover has a cloud."""
+
+TOMBSTONE_FLAG = 1
+_EXPIRES = 2
+TOUCH_FLAG = 4
+
+_new = tuple.__new__
+"""Makes a named tuple in a third of the time: every read and merge decodes an entry."""
+_KV_HEAD = struct.Struct(">BBQQQ")
+_TOUCH_BYTES = struct.Struct(">QQQQ")
+_MV_SIBLING = struct.Struct(">QQQB")
+_DOT = struct.Struct(">QQ")
+_RUN = struct.Struct(">QQQ")
+_U64 = struct.Struct(">Q")
+_U32 = struct.Struct(">I")
+_ONE = _U32.pack(1)
+_LASTING = bytes([ENTRY_FORMAT, 0])
+
+
+# -- kv --------------------------------------------------------------------------------------------------
+
+
+def encode_kv(entry: KvEntry) -> bytes:
+    value, dot, touch = entry.value, entry.dot, entry.touch
+    if touch is not None:
+        return _encode_touched(entry, touch)
+    if value is None:
+        return _KV_HEAD.pack(ENTRY_FORMAT, TOMBSTONE_FLAG, entry.stamp, dot.writer, dot.counter)
+    if not value.expires_ms and not value.content_type:  # as in most values
+        return _KV_HEAD.pack(ENTRY_FORMAT, 0, entry.stamp, dot.writer, dot.counter) + b"\0" + value.body
+    head = _KV_HEAD.pack(ENTRY_FORMAT, _flags(value), entry.stamp, dot.writer, dot.counter)
+    return head + _encode_attributes(value) + value.body
+
+
+def _encode_touched(entry: KvEntry, touch: Touch) -> bytes:
+    """The value as it was written, with the touch before its content type."""
+    value, dot = entry.value, entry.dot
+    expires = b"" if not touch.written_ms else _U64.pack(touch.written_ms)
+    flags = TOUCH_FLAG | (TOMBSTONE_FLAG if value is None else _EXPIRES if expires else 0)
+    renewed_ms = 0 if value is None else value.expires_ms
+    head = _KV_HEAD.pack(ENTRY_FORMAT, flags, entry.stamp, dot.writer, dot.counter)
+    touched = _TOUCH_BYTES.pack(touch.stamp, *touch.dot, renewed_ms)
+    rest = b"" if value is None else _encode_type(value) + value.body
+    return head + expires + touched + rest
+
+
+def decode_kv(data: bytes) -> KvEntry:
+    version, flags, stamp, replica, counter = _KV_HEAD.unpack_from(data)
+    if version != ENTRY_FORMAT or not replica or not counter or stamp > STAMP_MAX:
+        require_format(version, ENTRY_FORMAT, "entry")
+        checked_dot(replica, counter)
+        checked_stamp(stamp)
+    dot = _new(Dot, (replica, counter))
+    end = _KV_HEAD.size
+    if flags == 0 and data[end] == 0:  # neither expiry nor content type, as in most values
+        return _new(KvEntry, (dot, stamp, _new(Value, (data[end + 1 :], "", 0)), None))
+    if flags == TOMBSTONE_FLAG:
+        require(len(data) == end, "bytes follow a tombstone")
+        return KvEntry(dot, stamp, None)
+    if flags & TOUCH_FLAG:
+        return _decode_touched(data, flags & ~TOUCH_FLAG, KvEntry(dot, stamp, None), end)
+    content_type, expires_ms, end = _decode_attributes(data, flags, end)
+    return _new(KvEntry, (dot, stamp, _new(Value, (data[end:], content_type, expires_ms)), None))
+
+
+def peek_lasting(data: bytes) -> Stamp | None:
+    """The stamp of a ``kv`` entry with a value that neither expires nor was touched, as most are; None for
+    any other, which has to be decoded. ``data`` is canonical, so there is nothing to check."""
+    if data[:2] != _LASTING or len(data) <= _KV_HEAD.size:
+        return None
+    stamp: Stamp = _U64.unpack_from(data, 2)[0]
+    return stamp
+
+
+def _decode_touched(data: bytes, flags: int, entry: KvEntry, start: int) -> KvEntry:
+    require(flags in (0, TOMBSTONE_FLAG, _EXPIRES), "unknown flags")
+    written_ms, end = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
+    stamp, writer, counter, renewed_ms = _TOUCH_BYTES.unpack_from(data, end)
+    require(renewed_ms <= STAMP_MS_MAX, "the expiry is beyond the year 3000")
+    touch = Touch(checked_dot(writer, counter), checked_stamp(stamp), written_ms)
+    end += _TOUCH_BYTES.size
+    if flags == TOMBSTONE_FLAG:
+        require(len(data) == end and not renewed_ms, "bytes follow a tombstone, or it expires")
+        return entry._replace(touch=touch)
+    content_type, end = _decode_type(data, end)
+    return KvEntry(entry.dot, entry.stamp, Value(data[end:], content_type, renewed_ms), touch)
+
+
+# -- mv --------------------------------------------------------------------------------------------------
+
+
+def encode_mv(entry: MvEntry) -> bytes:
+    vector, cloud = entry.cover.vector, entry.cover.cloud
+    parts = [bytes([CLOUD_FORMAT if cloud else ENTRY_FORMAT]), _U32.pack(len(vector))]
+    parts += [_DOT.pack(*dot) for dot in vector]
+    if cloud:
+        parts.append(_U32.pack(len(cloud)))
+        parts += [_RUN.pack(*run) for run in cloud]
+    parts.append(_U32.pack(len(entry.siblings)))
+    for sibling in entry.siblings:
+        value = sibling.value
+        flags = TOMBSTONE_FLAG if value is None else _flags(value)
+        parts.append(_MV_SIBLING.pack(*sibling.dot, sibling.stamp, flags))
+        if value is not None:
+            parts += [_encode_attributes(value), _U32.pack(len(value.body)), value.body]
+    return b"".join(parts)
+
+
+def decode_mv(data: bytes) -> MvEntry:
+    if data[0] != CLOUD_FORMAT:
+        require_format(data[0], ENTRY_FORMAT, "entry")
+    (count,) = _U32.unpack_from(data, 1)
+    end = 5
+    require(count * _DOT.size <= len(data), "the vector is longer than the entry")
+    dots = tuple(checked_dot(*_DOT.unpack_from(data, end + i * _DOT.size)) for i in range(count))
+    end += count * _DOT.size
+    require(ascending([dot.writer for dot in dots]), "the vector is not in order of replica")
+    runs: dict[ReplicaId, Runs] = {replica: ((1, counter),) for replica, counter in dots}
+    if data[0] == CLOUD_FORMAT:
+        end = _decode_cloud(data, end, runs)
+    (count,) = _U32.unpack_from(data, end)
+    end += 4
+    siblings: list[Sibling] = []
+    for _ in range(count):
+        sibling, end = _decode_sibling(data, end)
+        siblings.append(sibling)
+    require(end == len(data), "bytes follow the last sibling")
+    require(ascending([sibling.dot for sibling in siblings]), "siblings are not in order of dot")
+    counters = dict(dots)
+    require(all(counters.get(r, 0) >= c for r, c in (s.dot for s in siblings)), "a sibling above the vector")
+    return MvEntry(Cover(runs), tuple(siblings))
+
+
+def _decode_cloud(data: bytes, start: int, runs: dict[ReplicaId, Runs]) -> int:
+    """Add the cloud at ``start`` to ``runs`` and return where it ends. Refuses runs out of order."""
+    count: int = _U32.unpack_from(data, start)[0]
+    end = start + 4 + count * _RUN.size
+    require(count > 0 and end <= len(data), "the cloud is empty, or longer than the entry")
+    previous = 0
+    for replica, first, last in _RUN.iter_unpack(data[start + 4 : end]):
+        below = runs.get(replica, ())
+        touches = first <= (below[-1][1] if below else 0) + 1
+        require(previous <= replica > 0 and not touches and first <= last, "the cloud is not in order")
+        runs[replica] = (*below, (first, last))
+        previous = replica
+    return end
+
+
+def _decode_sibling(data: bytes, start: int) -> tuple[Sibling, int]:
+    replica, counter, stamp, flags = _MV_SIBLING.unpack_from(data, start)
+    end = start + _MV_SIBLING.size
+    dot = checked_dot(replica, counter)
+    if flags == TOMBSTONE_FLAG:
+        return Sibling(dot, checked_stamp(stamp), None), end
+    content_type, expires_ms, end = _decode_attributes(data, flags, end)
+    (length,) = _U32.unpack_from(data, end)
+    end += 4
+    require(end + length <= len(data), "a body is longer than the entry")
+    value = Value(data[end : end + length], content_type, expires_ms)
+    return Sibling(dot, checked_stamp(stamp), value), end + length
+
+
+def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
+    """Dot and stamp of an element with one sibling that never expires by itself, and whether that is a value
+    rather than a removal; None for any other element. ``data`` is canonical."""
+    if data[0] != ENTRY_FORMAT:
+        return None
+    start = 5 + _DOT.size * int.from_bytes(data[1:5], "big")
+    if data[start : start + 4] != _ONE:
+        return None
+    writer, counter, stamp, flags = _MV_SIBLING.unpack_from(data, start + 4)
+    return None if flags == _EXPIRES else (_new(Dot, (writer, counter)), stamp, not flags)
+
+
+def removed_element(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvEntry, bytes]:
+    """The tombstone of an element that ``peek_sibling`` can read, and its bytes, without decoding it."""
+    vector = dict(_DOT.iter_unpack(data[5 : 5 + _DOT.size * int.from_bytes(data[1:5], "big")]))
+    vector[dot.writer] = dot.counter
+    cover = Cover({writer: ((1, counter),) for writer, counter in vector.items()})
+    packed = b"".join([_DOT.pack(*last) for last in sorted(vector.items())])
+    sibling = _MV_SIBLING.pack(*dot, stamp, TOMBSTONE_FLAG)
+    return MvEntry(cover, (Sibling(dot, stamp, None),)), data[:1] + _U32.pack(
+        len(vector)
+    ) + packed + _ONE + sibling
+
+
+# -- parts -----------------------------------------------------------------------------------------------
+
+
+def _flags(value: Value) -> int:
+    return _EXPIRES if value.expires_ms else 0
+
+
+def _encode_attributes(value: Value) -> bytes:
+    return (_U64.pack(value.expires_ms) if value.expires_ms else b"") + _encode_type(value)
+
+
+def _encode_type(value: Value) -> bytes:
+    content_type = value.content_type.encode("ascii")
+    return bytes([len(content_type)]) + content_type
+
+
+def _decode_attributes(data: bytes, flags: int, start: int) -> tuple[str, int, int]:
+    """(content type, expires_ms, where the body starts)."""
+    require(flags in (0, _EXPIRES), "unknown flags")
+    expires_ms, start = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
+    content_type, end = _decode_type(data, start)
+    return content_type, expires_ms, end
+
+
+def _decode_expiry(data: bytes, start: int) -> tuple[int, int]:
+    (expires_ms,) = _U64.unpack_from(data, start)
+    require(0 < expires_ms <= STAMP_MS_MAX, "the expiry is zero or beyond the year 3000")
+    return expires_ms, start + 8
+
+
+def _decode_type(data: bytes, start: int) -> tuple[str, int]:
+    end = start + 1 + data[start]
+    require(end <= len(data), "the content type is longer than the entry")
+    content_type = data[start + 1 : end].decode("ascii")
+    require(content_type.isprintable(), "the content type is not printable")
+    require(content_type != DEFAULT_CONTENT_TYPE, "the default content type is spelled out")
+    return content_type, end
+
+
+def checked_dot(replica: int, counter: int) -> Dot:
+    if replica == 0 or counter == 0:
+        raise EncodingError("a dot of replica 0 or with counter 0")
+    return Dot(ReplicaId(replica), counter)
+
+
+def checked_stamp(stamp: int) -> Stamp:
+    if stamp > STAMP_MAX:
+        raise EncodingError("a stamp beyond the year 3000")
+    return Stamp(stamp)
+
+
+def ascending(items: Sequence[int] | Sequence[Dot]) -> bool:
+    return all(items[i] < items[i + 1] for i in range(len(items) - 1))  # type: ignore[operator]
+
+
+def require_format(version: int, known: int, what: str) -> None:
+    if version != known:
+        raise EncodingError(f"{what} format {version} is unknown: this version reads {known}")
+
+
+def require(claim: bool, otherwise: str) -> None:
+    if not claim:
+        raise EncodingError(otherwise)

@@ -1,0 +1,86 @@
+"""The causal context that ``mv`` clients carry: what they have seen of one key.
+
+It comes back from clients, so it is untrusted input. A MAC, keyed from the cluster secret, binds it to its
+kind and key. Without that a forged context would make all later writes to a key invisible (Riak's
+doomstones), and the context of another key would delete values that nobody saw. A MAC of any secret that is
+still accepted is valid.
+
+    context = base64url(1 (replica counter)* mac16)                                 only a vector
+            | base64url(2 count (replica counter)* (replica first last)* mac16)     with a cloud
+
+Contexts of release 0.1.0 are vectors. Those from its answers to writes cover too much, and nothing
+distinguishes them from the others.
+"""
+
+import struct
+from base64 import b64decode, urlsafe_b64encode
+from binascii import Error as Base64Error
+
+from kvgossip.errors import ContextError
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.cluster_secret import ClusterSecret, mac, mac_is_valid
+from kvgossip.model.ids import Key, ReplicaId
+
+VECTOR_FORMAT = 1
+CLOUD_FORMAT = 2
+CONTEXT_CHARS_MAX = 64 << 10
+"""Room for a vector of 3,000 replicas."""
+
+_COUNT = struct.Struct(">I")
+_DOT = struct.Struct(">QQ")
+_RUN = struct.Struct(">QQQ")
+_MAC_BYTES = 16
+
+
+def encode_context(secret: ClusterSecret, key: Key, cover: Cover) -> str:
+    vector, cloud = cover.vector, cover.cloud
+    body = b"".join(_DOT.pack(*dot) for dot in vector)
+    if cloud:
+        runs = b"".join(_RUN.pack(*run) for run in cloud)
+        body = bytes([CLOUD_FORMAT]) + _COUNT.pack(len(vector)) + body + runs
+    else:
+        body = bytes([VECTOR_FORMAT]) + body
+    return urlsafe_b64encode(body + mac(secret.context_key, _bound(key, body))).decode()
+
+
+def decode_context(secret: ClusterSecret, key: Key, text: str) -> Cover:
+    """Raises ``ContextError`` (the client's fault) unless this cluster made it for this key."""
+    if len(text) > CONTEXT_CHARS_MAX:
+        raise ContextError(
+            f"the context is {len(text)} characters long, but the limit is {CONTEXT_CHARS_MAX}"
+        )
+    try:
+        raw = b64decode(text.encode("ascii"), altchars=b"-_", validate=True)
+    except (Base64Error, UnicodeEncodeError, ValueError):
+        raise ContextError(
+            "the context is not valid base64; send the value of Kv-Context back unchanged"
+        ) from None
+    body, code = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
+    if not any(mac_is_valid(own, _bound(key, body), code) for own in secret.context_keys):
+        raise ContextError(
+            "the context was issued for another key, data type or cluster, or before the cluster secret was"
+            " changed; read the key again"
+        )
+    try:
+        return _decode(body)
+    except struct.error:
+        raise ContextError("the context has an unknown format version; read the key again") from None
+
+
+def _decode(body: bytes) -> Cover:
+    """Raises ``struct.error`` if ``body`` has neither of the two forms."""
+    if body[:1] == bytes([VECTOR_FORMAT]):
+        return Cover.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[1:]))
+    if body[:1] != bytes([CLOUD_FORMAT]):
+        raise struct.error
+    start = 1 + _COUNT.size
+    end = start + _COUNT.unpack(body[1:start])[0] * _DOT.size
+    cover = Cover.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[start:end]))
+    for replica, first, last in _RUN.iter_unpack(body[end:]):
+        cover = cover.with_run(ReplicaId(replica), first, last)
+    return cover
+
+
+def _bound(key: Key, body: bytes) -> bytes:
+    return b"%d:%b%b" % (len(key), key, body)

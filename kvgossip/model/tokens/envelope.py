@@ -1,0 +1,37 @@
+"""Tokens: what a node gives a client to be sent back, to any node of the cluster.
+
+    token = base64url(body mac16)
+
+The MAC is keyed from the cluster secret, and a label tells one kind of token from another. A MAC of any
+secret that is still accepted is valid.
+"""
+
+from base64 import b64decode, urlsafe_b64encode
+from binascii import Error as Base64Error
+
+from kvgossip.errors import TokenError
+from kvgossip.model.cluster_secret import ClusterSecret, mac, mac_is_valid
+
+TOKEN_CHARS_MAX = 64 << 10
+_MAC_BYTES = 16
+
+
+def seal(secret: ClusterSecret, label: bytes, body: bytes) -> str:
+    return urlsafe_b64encode(body + mac(secret.context_key, label + body)).decode().rstrip("=")
+
+
+def unseal(secret: ClusterSecret, label: bytes, text: str) -> bytes:
+    """The body. Raises ``TokenError`` (the client's fault) unless this cluster made the token."""
+    try:
+        if len(text) > TOKEN_CHARS_MAX:
+            raise ValueError
+        raw = b64decode(text.encode("ascii") + b"=" * (-len(text) % 4), altchars=b"-_", validate=True)
+    except (Base64Error, ValueError):
+        raise TokenError("the token was not issued by a kvgossip node; send tokens back unchanged") from None
+    body, code = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
+    if not any(mac_is_valid(own, label + body, code) for own in secret.context_keys):
+        raise TokenError(
+            "the token was issued by another cluster, or before the cluster secret was changed; restart the"
+            " watch without a token, or start a new session with Kv-Session: new"
+        )
+    return body

@@ -1,0 +1,172 @@
+"""Reads the history of one key in bounded steps, and says what became of each version.
+
+The cost depends on the records of that key alone. Only the newest versions up to the limit are returned, and
+purged values are blank, even if the cleanup has not removed them from the disk yet.
+"""
+
+from enum import Enum
+from typing import NamedTuple
+
+from xxhash import xxh3_128_digest
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.history.conflicts import find_losers
+from kvgossip.model.history.entry_versions import snapshot_of, writes_in
+from kvgossip.model.history.policy import VERSIONS_MAX, Policy, purge_key
+from kvgossip.model.history.record import (
+    Record,
+    Retention,
+    Source,
+    VersionId,
+    decode_record,
+    record_key,
+    records_of,
+    version_of,
+)
+from kvgossip.model.ids import Key, Kind, ReplicaId
+from kvgossip.node.history.record_rows import as_register
+from kvgossip.node.read_path.scan import STEP_BYTES, STEP_ROWS
+from kvgossip.node.read_path.view import RowSource, View, read_view
+
+INLINE_BYTES_MAX = 4 << 10
+"""A reader keeps values up to this size, and of larger ones a digest."""
+_NO_RETENTION = Retention(0, VERSIONS_MAX, Dot(ReplicaId(0), 0))
+
+
+class State(Enum):
+    CURRENT = "current"
+    REPLACED = "replaced"
+    LOST = "lost"
+    """To a concurrent write."""
+    UNKNOWN = "unknown"
+    """Replaced or lost: a record that would tell is missing."""
+
+
+class Version(NamedTuple):
+    """One version of a key. If ``size`` exceeds ``INLINE_BYTES_MAX``, the record's body is only a digest."""
+
+    record: Record
+    size: int
+    state: State
+    lost_to: Dot | None = None
+
+
+class HistoryReader:
+    """Call ``step`` until the reader ``is_done``, then ``finish``. Both raise ``CorruptRowError``."""
+
+    def __init__(self, rows: RowSource, key: Key, policy: Policy | None, wall_ms: int) -> None:
+        self.key = key
+        self.is_done = False
+        self.has_records = False
+        self.is_full = False
+        """True if the key has its limit of versions, so older ones may have been removed."""
+        self.view: View = read_view(rows, key, lambda: wall_ms)
+        """The key itself, when the reader began."""
+        self._rows = rows
+        self._wall_ms = wall_ms
+        self._versions_max = 0 if policy is None else policy.retention.versions_max
+        self._purged_before = purged_before(rows, key)
+        self._siblings = {one.id for one in writes_in(self.view.entry, _NO_RETENTION) if key[0] == Kind.MV}
+        """These are current, however old they are."""
+        self._start, self._end = records_of(key)
+        self._records: dict[VersionId, Record] = {}
+        self._sizes: dict[VersionId, int] = {}
+
+    def step(self) -> None:
+        rows = self._rows.scan(self._start, self._end, rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=True)
+        self.is_done = not rows
+        for self._end, entry, _ in rows:
+            version, value = version_of(self._end)[0], as_register(entry).live(self._wall_ms)
+            if self.is_full and version not in self._records and version not in self._siblings:
+                self.is_done = version < min(self._siblings, default=VersionId(STAMP_MAX, version.dot))
+                if self.is_done:
+                    return
+                continue
+            if value is None:
+                continue
+            record = decode_record(self._end, value.body)
+            self._versions_max = self._versions_max or record.retention.versions_max
+            self._add(record)  # the record of a write comes after a late one, and takes its place
+            self.has_records = True
+            self.is_full = len(self._records) >= self._versions_max
+
+    def finish(self) -> list[Version]:
+        """The versions, newest first. Current ones that have no record are included, without an author."""
+        entry = self.view.entry
+        lost_to = find_losers(self._records) if self.key[0] == Kind.KV else {}
+        snapshot = snapshot_of(entry, self._wall_ms, _NO_RETENTION)
+        current = writes_in(entry, _NO_RETENTION) + ([] if snapshot is None else [snapshot])
+        for record in current:
+            if record.id not in self._records and (record.value is not None or self.has_records):
+                self._add(record)
+        records = [self._records[version] for version in sorted(self._records, reverse=True)]
+        held = {record.id for record in current[-1 if snapshot else 0 :]}
+        replaced = {parent.id for record in records for parent in record.parents}
+        versions = []
+        for record in records:
+            winner = lost_to.get(record.id)
+            if winner is not None:
+                state = _state_of_loser(record, self._records[winner])
+                lost = winner.dot if state is State.LOST else None
+                versions.append(Version(record, self._sizes[record.id], state, lost))
+                continue
+            state = State.REPLACED
+            if record.id in held or (record is records[0] and _is_awaited(record, entry)):
+                state = State.CURRENT
+            elif record.id not in replaced and self.key[0] == Kind.KV:
+                state = State.UNKNOWN if record.source is Source.WRITE else State.REPLACED
+            versions.append(Version(record, self._sizes[record.id], state))
+        return versions
+
+    def _add(self, record: Record) -> None:
+        if record.written < self._purged_before:
+            record = record.purged()
+        value = record.value
+        self._sizes[record.id] = 0 if value is None else len(value.body)
+        if value is not None and len(value.body) > INLINE_BYTES_MAX:
+            record = record._replace(value=value._replace(body=xxh3_128_digest(value.body)))
+        self._records[record.id] = record
+
+
+def purged_before(rows: RowSource, key: Key) -> Stamp:
+    marker = rows.get(purge_key(key))
+    return STAMP_ZERO if marker is None else marker.stamp
+
+
+def read_value(rows: RowSource, key: Key, version: Version, wall_ms: int) -> Value | None:
+    """The whole value of a version that a reader has returned. None if it has none, or no longer."""
+    record = version.record
+    if record.value is None or record.is_purged or record.written < purged_before(rows, key):
+        return None
+    if version.size <= INLINE_BYTES_MAX:
+        return record.value
+    row_key = record_key(key, record.id, record.source)
+    entry = rows.get(row_key)
+    stored = None if entry is None else as_register(entry).value
+    if stored is not None:
+        candidates = [decode_record(row_key, stored.body)]
+    else:
+        held = rows.get(key)
+        candidates = [
+            *writes_in(held, _NO_RETENTION),
+            *filter(None, [snapshot_of(held, wall_ms, _NO_RETENTION)]),
+        ]
+    bodies = [one.value.body for one in candidates if one.id == record.id and one.value and not one.is_purged]
+    return record.value._replace(body=bodies[0]) if bodies else None
+
+
+def _is_awaited(newest: Record, entry: Entry | None) -> bool:
+    """True if the key has nothing later: the write is on its way, or it has gone with its tombstone."""
+    return entry is None or newest.id.stamp > entry.last_stamp
+
+
+def _state_of_loser(loser: Record, winner: Record) -> State:
+    """A write loses nothing to one of the same bytes, and after a purge nobody can tell."""
+    if loser.value is None or winner.value is None:
+        return State.REPLACED if loser.value is winner.value else State.LOST
+    if loser.is_purged or winner.is_purged:
+        return State.UNKNOWN
+    return State.REPLACED if loser.value.body == winner.value.body else State.LOST

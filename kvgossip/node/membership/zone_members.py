@@ -1,0 +1,27 @@
+"""Derives the zone map, which replication between zones works with, from the membership table."""
+
+from kvgossip.config import GATEWAYS_SINCE, RELAYS_SINCE
+from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
+from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
+from kvgossip.protocol.swim.member_table import MemberTable
+
+
+def read_zone_map(table: MemberTable) -> ZoneMap:
+    """The current map. It is empty if no member has a zone, because nothing consults it then."""
+    me = table.me
+    peers = [peer for peer in table.known() if peer.member.peer != me.peer]
+    if not me.zone and not any(peer.member.zone for peer in peers):
+        return ZoneMap()
+    return ZoneMap(me.zone, [as_zone_member(peer.member, is_live=peer.is_live) for peer in peers])
+
+
+def as_zone_member(member: Member, *, is_live: bool = True) -> ZoneMember:
+    return ZoneMember(
+        member.peer,
+        member.zone,
+        is_live=is_live,
+        is_bootstrapped=STARTING not in member.troubles and DATA_INCOMPLETE not in member.troubles,
+        is_healthy=not member.troubles,
+        knows_gateways=member.features >= GATEWAYS_SINCE,
+        can_relay=member.features >= RELAYS_SINCE,
+    )

@@ -1,0 +1,159 @@
+"""Scans over ranges of keys, in steps that are bounded in rows and bytes.
+
+A scan is not a snapshot: each step returns what is committed when it runs. Its position is a key and nothing
+else, so a cursor survives writes and restarts, and works on every node. A scan skips the ranges that its
+client may not read, so their size costs nothing.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.ids import Key, is_element, whole_of
+from kvgossip.node.read_path.view import RowSource, View, find_end, peek_element, view_of
+
+STEP_ROWS = 64
+STEP_BYTES = 1 << 20
+COUNTED_ROWS = 1_024
+"""The rows of a step that counts elements, which is ten times cheaper than reading them."""
+
+
+class Step(NamedTuple):
+    views: list[View]
+    """The live keys, in order. Of each group, only the first one."""
+    dots: list[Dot]
+    """The writes that the step has seen, deletes included."""
+
+
+class Scan:
+    """The keys that start with ``prefix``, which includes the kind, and are within ``start <= key < end``.
+
+    ``allowed`` limits it to the keys that start with one of these prefixes, which are sorted and disjoint.
+    With a ``separator``, all keys that agree up to its first occurrence after the prefix form one *group*.
+    """
+
+    def __init__(
+        self,
+        prefix: Key,
+        allowed: Iterable[bytes] | None = None,
+        *,
+        start: bytes = b"",
+        end: bytes | None = None,
+        reverse: bool = False,
+        separator: bytes = b"",
+        only_conflicts: bool = False,
+    ) -> None:
+        self.prefix = prefix
+        self.low = Key(max(prefix, start))
+        self.high = Key(upper_bound(prefix) if end is None else min(end, upper_bound(prefix)))
+        self.reverse = reverse
+        self.rows_read = 0
+        self.bytes_read = 0
+        self._separator = separator
+        self._only_conflicts = only_conflicts
+        prefixes = [prefix] if allowed is None else list(allowed)
+        self._ranges = deque((Key(one), upper_bound(one)) for one in prefixes[:: -1 if reverse else 1])
+
+    @property
+    def position(self) -> Key:
+        """Where the scan continues."""
+        return self.high if self.reverse else self.low
+
+    @property
+    def is_done(self) -> bool:
+        ranges = self._ranges
+        while ranges and max(ranges[0][0], self.low) >= min(ranges[0][1], self.high):
+            ranges.popleft()
+        return not ranges
+
+    def seek(self, position: Key) -> None:
+        if self.reverse:
+            self.high = position
+        else:
+            self.low = position
+
+    def group_of(self, key: Key) -> bytes:
+        """The common prefix of the group of ``key``; empty if it is in none."""
+        first = 1 if is_element(key) else len(self.prefix)  # a prefix may reach into the elements of a set
+        at = key.find(self._separator, first) if self._separator else -1
+        return key[: at + len(self._separator)] if at >= 0 else b""
+
+    def position_after(self, key: Key) -> Key:
+        """Where a scan continues that has returned ``key``."""
+        group = self.group_of(key)
+        if not group:
+            return self._next_to(key)
+        return Key(group) if self.reverse else upper_bound(group)
+
+    def step(self, rows: RowSource, wall_ms: int) -> Step:
+        """Read the next rows, unless the scan ``is_done``. Raises ``CorruptRowError``."""
+        found = rows.scan(*self._range(), rows_max=STEP_ROWS, bytes_max=STEP_BYTES, reverse=self.reverse)
+        if not found:
+            self._ranges.popleft()
+        self.rows_read += len(found)
+        step, ends = Step([], []), dict[Key, End | None]()
+        for key, entry, version in found:
+            self.bytes_read += _stored_bytes(entry)
+            if not self.low <= key < self.high:
+                continue  # its group was just returned
+            end = None
+            if is_element(key):
+                whole = whole_of(key)
+                end = ends[whole] = ends[whole] if whole in ends else find_end(rows, whole)
+            view = view_of(key, entry, version, wall_ms, end)
+            step.dots.extend(view.dots())
+            if view.value is None or (self._only_conflicts and len(view.siblings) < 2):
+                self.seek(self._next_to(key))
+            else:
+                step.views.append(view)
+                self.seek(self.position_after(key))
+        return step
+
+    def raw_step(self, rows: RowSource, rows_max: int) -> Sequence[tuple[Key, bytes]]:
+        """Read the next rows of a forward scan without decoding them, tombstones included."""
+        found = rows.scan_bytes(*self._range(), rows_max=rows_max, bytes_max=STEP_BYTES)
+        if found:
+            self.seek(self._next_to(found[-1][0]))
+        else:
+            self._ranges.popleft()
+        return found
+
+    def count_step(self, rows: RowSource, wall_ms: int) -> tuple[int, list[Dot]]:
+        """Like ``step``, but return only the number of live keys with the dots."""
+        if not is_element(self.prefix):
+            step = self.step(rows, wall_ms)
+            return len(step.views), step.dots
+        end, count = find_end(rows, self.prefix), 0
+        seen = [] if end is None else [end.dot]
+        for key, data in self.raw_step(rows, COUNTED_ROWS):
+            is_live, dots = peek_element(key, data, end, wall_ms)
+            count += is_live
+            seen += dots
+        return count, seen
+
+    def _range(self) -> tuple[Key, Key]:
+        low, high = self._ranges[0]
+        return max(low, self.low), min(high, self.high)
+
+    def _next_to(self, key: Key) -> Key:
+        return key if self.reverse else Key(key + b"\0")
+
+
+def upper_bound(prefix: bytes) -> Key:
+    """The least key above all that start with ``prefix``. UTF-8 has no byte 0xff, so there is no carry."""
+    return Key(prefix[:-1] + bytes([prefix[-1] + 1]))
+
+
+def _stored_bytes(entry: Entry | None) -> int:
+    """The bytes of all values in an entry, expired ones included."""
+    if isinstance(entry, KvEntry):
+        return 0 if entry.value is None else len(entry.value.body)
+    if isinstance(entry, MvEntry):
+        return sum(len(sibling.value.body) for sibling in entry.siblings if sibling.value is not None)
+    return _stored_bytes(entry.plain) if isinstance(entry, CountedEntry) else 0

@@ -1,0 +1,180 @@
+"""What a read returns, for every data type.
+
+An entry alone does not say that. Values expire, a counter is a sum, and an element of a set or map depends on
+the TTL of its collection, which is another row. ``view_of`` applies these rules for every reader.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
+
+from kvgossip.errors import CorruptRowError, EncodingError
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.counter import CountedEntry, number_of, shown_element
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.encoding.registers import peek_sibling
+from kvgossip.model.ids import Key, Kind, is_element, whole_of
+from kvgossip.node.write_path.committed_rows import RowError
+
+_MV = int(Kind.MV)
+_new = tuple.__new__
+
+
+class RowSource(Protocol):
+    """The rows to read, as a ``Replica`` offers them. All but ``read_many`` raise ``CorruptRowError``."""
+
+    def get(self, key: Key) -> Entry | None: ...
+
+    def read(self, key: Key) -> tuple[Entry, str] | None: ...
+
+    def read_many(self, keys: Sequence[Key]) -> list[tuple[Entry, str] | RowError | None]: ...
+
+    def scan(
+        self, start: Key, end: Key, *, rows_max: int, bytes_max: int, reverse: bool
+    ) -> list[tuple[Key, Entry, str]]: ...
+
+    def scan_bytes(
+        self, start: Key, end: Key, *, rows_max: int, bytes_max: int
+    ) -> Sequence[tuple[Key, bytes]]: ...
+
+
+class View(NamedTuple):
+    """A key or an element as a read sees it at one moment."""
+
+    key: Key
+    value: Value | None
+    """None if there is none. Of several siblings, this is the latest."""
+    version: str
+    """The same on all nodes that hold the same entry. Empty if this node has no row for the key."""
+    stamp: Stamp
+    dot: Dot | None
+    """``stamp`` and ``dot`` identify the write that the read returns, or that removed the value."""
+    entry: Entry | None
+    siblings: tuple[Sibling, ...] = ()
+    """The live values of an ``mv`` key, ordered by dot."""
+    end: End | None = None
+    """The expiry of the set or map that an element belongs to."""
+
+    @property
+    def is_deleted(self) -> bool:
+        """False if the key was never written, and if its value has only expired."""
+        return self.entry is not None and self.entry.is_tombstone
+
+    @property
+    def is_counter(self) -> bool:
+        parts = self.entry.parts if isinstance(self.entry, CountedEntry) else ()
+        is_number = self.value is not None and number_of(self.value) is not None
+        return is_number and any(not part.is_dead for part in parts)
+
+    @property
+    def values(self) -> list[Value]:
+        """All live values: the siblings of an ``mv`` key, and otherwise at most one."""
+        if self.siblings:
+            return [sibling.value for sibling in self.siblings if sibling.value is not None]
+        return [] if self.value is None else [self.value]
+
+    @property
+    def size(self) -> int:
+        """The bytes of all live values."""
+        return sum([len(value.body) for value in self.values])
+
+    @property
+    def context(self) -> Cover | None:
+        """The causal context of an ``mv`` key that has a row."""
+        return self.entry.cover if self.key[0] == _MV and isinstance(self.entry, MvEntry) else None
+
+    def dots(self) -> tuple[Dot, ...]:
+        """The writes that a node must have in order to return nothing older than this."""
+        dots = () if self.entry is None else self.entry.dots()
+        return dots if self.end is None else (*dots, self.end.dot)
+
+
+def view_of(key: Key, entry: Entry | None, version: str, wall_ms: int, end: End | None = None) -> View:
+    """Return the view of a row. ``version`` is that of its bytes, and ``end`` that of its collection."""
+    if isinstance(entry, KvEntry):
+        dot, stamp, value, _ = entry
+        if value is not None and 0 < value.expires_ms <= wall_ms:
+            value = None
+        return _new(View, (key, value, version, stamp, dot, entry, (), None))
+    if entry is None:
+        return _new(View, (key, None, "", STAMP_ZERO, None, None, (), end))
+    if isinstance(entry, EndRow):
+        return View(key, None, "", entry.stamp, entry.end.dot, entry)
+    if isinstance(entry, CountedEntry) or entry.siblings[1:]:  # a single value has no other version
+        version = entry.version(version, wall_ms)
+    if key[0] > _MV and is_element(key):
+        value, last_dot = shown_element(entry, wall_ms, end=end), max(entry.value_dots(), default=None)
+        return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), end))
+    if isinstance(entry, CountedEntry):
+        dot, stamp = entry.last_write
+        return View(key, entry.live(wall_ms), version, stamp, dot, entry)
+    live = entry.live(wall_ms)
+    shown = live or entry.siblings
+    if not shown:
+        return View(key, None, version, STAMP_ZERO, None, entry)
+    latest = shown[0] if len(shown) == 1 else max(shown, key=lambda sibling: (sibling.stamp, sibling.dot))
+    value = latest.value if live else None
+    return _new(View, (key, value, version, latest.stamp, latest.dot, entry, live, None))
+
+
+def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
+    """Read one key. The time is asked for only if it matters. Raises ``CorruptRowError``."""
+    entry, version = rows.read(key) or (None, "")
+    if isinstance(entry, KvEntry) and (entry.value is None or not entry.value.expires_ms):
+        return _new(View, (key, entry.value, version, entry.stamp, entry.dot, entry, (), None))
+    if key[0] == _MV and isinstance(entry, MvEntry):
+        expiring = [one for one in entry.siblings if one.value is not None and one.value.expires_ms]
+        return view_of(key, entry, version, wall_ms() if expiring else 0)
+    return view_of(key, entry, version, wall_ms(), find_end(rows, key) if key[0] > _MV else None)
+
+
+def read_views(rows: RowSource, keys: Sequence[Key], wall_ms: int) -> list[View | RowError]:
+    """Read several keys at half the cost of single reads. An error takes the place of its key."""
+    return [
+        view_of(key, row[0], row[1], wall_ms)
+        if isinstance(row, tuple) and key[0] <= _MV
+        else _view_or_error(rows, key, row, wall_ms)
+        for key, row in zip(keys, rows.read_many(keys), strict=True)
+    ]
+
+
+def find_end(rows: RowSource, key: Key) -> End | None:
+    """Return the expiry of a set or map, given its key or that of an element. Raises ``CorruptRowError``."""
+    if key[0] <= _MV:
+        return None
+    entry = rows.get(whole_of(key) if is_element(key) else key)
+    return entry.end if isinstance(entry, EndRow) else None
+
+
+def expiry_ms(end: End | None, wall_ms: int) -> int:
+    """When a set or map expires; 0 if it has no TTL, or if that has run out."""
+    return end.at_ms if end is not None and end.at_ms > wall_ms else 0
+
+
+def peek_element(key: Key, data: bytes, end: End | None, wall_ms: int) -> tuple[bool, tuple[Dot, ...]]:
+    """Return whether an element is live, and its writes. For most elements this needs no decoding."""
+    sibling = peek_sibling(data)
+    if sibling is None:
+        entry = decode_entry(key, data)
+        return view_of(key, entry, "", wall_ms, end).value is not None, entry.value_dots()
+    dot, stamp, has_value = sibling
+    return has_value and (end is None or stamp >= end.cut(wall_ms)), (dot,)
+
+
+def _view_or_error(
+    rows: RowSource, key: Key, row: tuple[Entry, str] | RowError | None, wall_ms: int
+) -> View | RowError:
+    if isinstance(row, Exception):
+        return row
+    entry, version = row or (None, "")
+    try:
+        return view_of(key, entry, version, wall_ms, find_end(rows, key))
+    except (CorruptRowError, EncodingError) as error:
+        return error

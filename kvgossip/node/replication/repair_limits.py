@@ -1,0 +1,60 @@
+"""Which bandwidth limit applies to repair between this node and each peer.
+
+A node announces its ``repair_bytes_per_s`` in its Hello. The limit then binds both ends: whichever node
+drives an exchange or fetches a large entry paces it. It applies to every peer except those in the same named
+zone. A node's own limit is one budget for all its peers; if both nodes have a limit, the lower one counts.
+"""
+
+from collections.abc import Callable
+
+from kvgossip.config import PACING_SINCE, REPAIR_BYTES_PER_S_MIN
+from kvgossip.model.ids import Address
+from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
+from kvgossip.protocol.flow_control.token_bucket import Bandwidth
+from kvgossip.protocol.swim.member_table import MEMBERS_MAX
+from kvgossip.wire.messages import Hello
+
+
+class RepairLimits:
+    """This node's limit, and those that its peers have announced."""
+
+    def __init__(self, bytes_per_s: int, shares_zone: Callable[[Address], bool]) -> None:
+        """``bytes_per_s`` is 0 for no limit."""
+        self._own = Bandwidth(bytes_per_s) if bytes_per_s else None
+        self._shares_zone = shares_zone
+        self._announced: dict[Address, PeerLink] = {}
+        """Only peers with a limit or of an earlier release, the least recently greeted first."""
+
+    def handle_hello(self, sender: Address, hello: Hello) -> None:
+        bandwidth = self._announced.pop(sender, UNLIMITED).bandwidth
+        bytes_per_s = max(hello.repair_bytes_per_s, REPAIR_BYTES_PER_S_MIN)
+        if not hello.repair_bytes_per_s:
+            bandwidth = None
+        elif bandwidth is None or bandwidth.bytes_per_s != bytes_per_s:
+            bandwidth = Bandwidth(bytes_per_s)
+        link = PeerLink(hello.features >= PACING_SINCE, bandwidth)
+        if link != UNLIMITED:
+            self._announced[sender] = link
+            if len(self._announced) > MEMBERS_MAX:
+                del self._announced[next(iter(self._announced))]
+
+    def link_to(self, peer: Address) -> PeerLink:
+        return PeerLink(self._announced.get(peer, UNLIMITED).sizes_responses, self.bandwidth_to(peer))
+
+    def bandwidth_to(self, peer: Address) -> Bandwidth | None:
+        """The limit that applies to repair with ``peer``, if any."""
+        limits = [limit for limit in (self._own, self._announced.get(peer, UNLIMITED).bandwidth) if limit]
+        if not limits or self._shares_zone(peer):
+            return None
+        return min(limits, key=lambda limit: limit.bytes_per_s)
+
+    def is_limited(self, peer: Address) -> bool:
+        return self.bandwidth_to(peer) is not None
+
+    def uses_own_limit(self, peer: Address) -> bool:
+        """True if repair with ``peer`` counts against this node's limit."""
+        return self._own is not None and not self._shares_zone(peer)
+
+    def would_ignore_limit(self, peer: Address) -> bool:
+        """True if ``peer`` runs a release that does not know the limit that applies to it."""
+        return self.uses_own_limit(peer) and not self._announced.get(peer, UNLIMITED).sizes_responses

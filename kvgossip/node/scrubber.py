@@ -1,0 +1,173 @@
+"""The slow recount: does the tree still say what the rows say? The net against drift between the two.
+
+Each step takes a few leaves, sums the digests of their rows anew and compares. Tree and rows are of one
+moment there, because both change only when a batch is published, and a leaf is recounted in one step. A
+difference is staged as a correction of that leaf and committed like a write, so the tree at rest follows.
+Corrections are differences, so writes between the step and its commit do no harm.
+
+Beside it a walk through the entries counts what the tree does not know (keys, tombstones, siblings). It also
+finds rows that cannot be read before a client asks for them.
+"""
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from operator import attrgetter
+
+from kvgossip.config import Tuning
+from kvgossip.errors import CorruptRowError
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.digest import DIGEST_MASK
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.ids import OF_CLIENTS, Key
+from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effects import Now
+from kvgossip.node.interface.status import Census
+from kvgossip.node.write_path.admission import Admission
+from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.store.interface import HASH_MAX, Store
+from kvgossip.store.merkle_tree import Mend, hash_range
+
+STEP_ROWS = 256
+STEP_LEAVES = 64
+STEP_BYTES = 256 << 10
+ROWS_MAX = 8_192
+"""A leaf holds 64 rows, and more only while a tree grows. What one step cannot read is left out."""
+_FIRST_INTERNAL_KEY = Key(bytes([max(OF_CLIENTS) + 1]))
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A leaf that lacked ``row_delta`` rows, or held others. ``range`` names it for people."""
+
+    range: str
+    row_delta: int
+
+
+class Recount:
+    """One walk after another, in steps."""
+
+    def __init__(
+        self,
+        store: Store,
+        staging: Staging,
+        admission: Admission,
+        journal: Journal,
+        tuning: Tuning,
+        now_ms: int,
+    ) -> None:
+        self._store = store
+        self._staging = staging
+        self._admission = admission
+        self._journal = journal
+        self._tuning = tuning
+        self._next_ms = now_ms + tuning.recount_interval_ms
+        self._next_hash: int | None = 0
+        self._next_key: Key | None = Key(b"")
+        self._counting = Census()
+        self.census: Census | None = None
+        self.completed_count = 0
+        self.difference_count = 0
+
+    def handle_timer(self, now: Now) -> None:
+        """Take a step if one is due. What it found is counted, logged, and staged to be mended."""
+        now_ms = now.monotonic_ms
+        if self._admission.is_closed or now_ms < self._next_ms:
+            return
+        self._next_ms = now_ms + self._tuning.recount_interval_ms
+        if self._staging.is_mending:
+            return
+        found = [*self._step_tree(), *self._step_census()]
+        if self._next_hash is None and self._next_key is None:
+            self.completed_count += 1
+            self._next_ms = now_ms + self._tuning.recount_pause_ms
+            self._next_hash, self._next_key = 0, Key(b"")
+        for difference in found:
+            if isinstance(difference, CorruptRowError):
+                self._journal.log_corrupt_row(difference)
+            else:
+                self._journal.log("tree-mended", range=difference.range, rows=difference.row_delta)
+
+    def estimate_key_count(self) -> int:
+        """The keys and elements of the last census, or an estimate without history before the first."""
+        if self.census is not None:
+            return self.census.key_count
+        with suppress(CorruptRowError):  # the census reports it
+            if not self._store.scan(_FIRST_INTERNAL_KEY, None, rows_max=1, bytes_max=1):
+                return self._store.tree.root.row_count
+        return self._counting.key_count
+
+    def next_deadline_ms(self) -> int | None:
+        return None if self._admission.is_closed else self._next_ms
+
+    def check_invariants(self) -> None:
+        is_on = self._next_hash is not None or self._next_key is not None
+        assert is_on, "a recount is over, and the next one does not begin"
+        assert self._next_key is not None or self._counting == Census(), "a count goes on from the last one"
+
+    def _step_tree(self) -> list[Difference | CorruptRowError]:
+        leaves: list[tuple[int, int]] = []
+        row_count = 0
+        while self._next_hash is not None and len(leaves) < STEP_LEAVES and row_count < STEP_ROWS:
+            prefix, bits = leaf = self._store.tree.leaf_at(self._next_hash)
+            leaves.append(leaf)
+            row_count += self._store.fingerprint(prefix, bits).row_count
+            last = hash_range(prefix, bits)[1]
+            self._next_hash = last + 1 if last < HASH_MAX else None
+        return self._recount(leaves) if leaves else []
+
+    def _recount(self, leaves: Sequence[tuple[int, int]]) -> list[Difference | CorruptRowError]:
+        """Compare neighbouring leaves with their rows. One scan reads those, as each may have to step over
+        rows that were deleted behind it."""
+        first, last = hash_range(*leaves[0])[0], hash_range(*leaves[-1])[1]
+        try:
+            rows = self._store.scan_hashes(first, last, rows_max=ROWS_MAX)
+        except CorruptRowError as error:
+            return (
+                [error] if len(leaves) == 1 else [found for leaf in leaves for found in self._recount([leaf])]
+            )
+        read_until = rows[-1].hash if len(rows) == ROWS_MAX else HASH_MAX + 1
+        differences: list[Difference | CorruptRowError] = []
+        for prefix, bits in leaves:
+            first, last = hash_range(prefix, bits)
+            start, end = (bisect_left(rows, hash_, key=attrgetter("hash")) for hash_ in (first, last + 1))
+            kept = self._store.fingerprint(prefix, bits)
+            sum_delta = (sum(row.digest for row in rows[start:end]) - kept.sum) & DIGEST_MASK
+            row_delta = end - start - kept.row_count
+            if (sum_delta or row_delta) and last < read_until:
+                self.difference_count += 1
+                self._staging.stage_mend(Mend(last, sum_delta, row_delta))
+                differences.append(Difference(f"{first:016x}-{last:016x}", row_delta))
+        return differences
+
+    def _step_census(self) -> list[CorruptRowError]:
+        if self._next_key is None:
+            return []
+        try:
+            rows = self._store.scan(self._next_key, None, rows_max=STEP_ROWS, bytes_max=STEP_BYTES)
+            for row in rows:
+                self._counting = _with(self._counting, row.key, decode_entry(row.key, row.data))
+        except CorruptRowError as error:  # the entries behind it are not counted, so there is no result
+            self._next_key, self._counting, self.census = None, Census(), None
+            return [error]
+        if rows:
+            self._next_key = Key(rows[-1].key + b"\0")
+        else:
+            self._next_key, self.census, self._counting = None, self._counting, Census()
+        return []
+
+
+def _with(census: Census, key: Key, entry: Entry) -> Census:
+    if isinstance(entry, EndRow) or key[0] not in OF_CLIENTS:
+        return census  # no key of a client
+    if isinstance(entry, MvEntry):
+        value_count = sum(sibling.value is not None for sibling in entry.siblings)
+    else:
+        value_count = int(not entry.is_tombstone)
+    if not value_count:
+        return replace(census, tombstone_count=census.tombstone_count + 1)
+    siblings = value_count if value_count > 1 else 0
+    return Census(census.key_count + 1, census.tombstone_count, census.sibling_count + siblings)

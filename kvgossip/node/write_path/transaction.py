@@ -1,0 +1,96 @@
+"""A local transaction: reads and writes that run in one step on the staged rows, and share one commit.
+
+Its reads see its own writes, and all others that wait for the disk. So nothing that it has read or written
+may be told to a client before its batch is durable. It is isolated on this node only: peers receive each row
+by itself, like any other write. There is no rollback.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.ids import Key, is_element, whole_of
+from kvgossip.node.interface.results import Outcome
+from kvgossip.node.write_path.committed_rows import Rows
+from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.operations import Change
+from kvgossip.store.interface import Row, Store
+
+
+class Transaction:
+    """Valid only during the call that it is passed to."""
+
+    def __init__(
+        self,
+        rows: Rows,
+        stage: Callable[[Sequence[Change]], list[Outcome]],
+        clock: Callable[[], NodeClock],
+        wall_ms: int,
+    ) -> None:
+        self.rows = rows
+        self.clock = clock
+        """Returns the version vector of ``rows``."""
+        self.wall_ms = wall_ms
+        self.outcomes: list[Outcome] = []
+        self._stage = stage
+
+    def write(self, changes: Sequence[Change]) -> list[Outcome]:
+        """Stage changes in order, each for itself."""
+        outcomes = self._stage(changes)
+        self.outcomes += outcomes
+        return outcomes
+
+
+class StagedStore:
+    """The reads of a store with the staged rows on top of it. ``note`` every change that is staged later."""
+
+    def __init__(self, store: Store, staging: Staging) -> None:
+        self.digest_seed = staging.seed
+        self.get = staging.find
+        self._store = store
+        self._staging = staging
+        self._sorted: dict[int, list[Key]] = {}
+        """The staged keys of each kind in order, once a scan has needed them."""
+
+    def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
+        return [*map(self._staging.find, keys)]
+
+    def note(self, changes: Sequence[Change]) -> None:
+        for key in [change.key for change in changes] if self._sorted else ():
+            index = self._sorted.get(key[0])
+            if index is None:
+                continue
+            for one in (key, whole_of(key)) if is_element(key) else (key,):
+                at = bisect_left(index, one)
+                if index[at : at + 1] != [one]:
+                    index.insert(at, one)
+
+    def scan(
+        self, start: Key, end: Key | None, *, rows_max: int, bytes_max: int, reverse: bool = False
+    ) -> list[Row]:
+        assert end is not None
+        assert not reverse, "no transaction scans backward"
+        while True:
+            committed = self._store.scan(start, end, rows_max=rows_max, bytes_max=bytes_max)
+            until = Key(committed[-1].key + b"\0") if committed else end
+            staged = self._staged_keys(start, until, rows_max)
+            if not staged:
+                return committed
+            if len(staged) == rows_max:
+                until = Key(staged[-1] + b"\0")
+            merged: dict[Key, bytes | None] = {key: data for key, data in committed if key < until}
+            merged.update((key, self._staging.find(key)) for key in staged)
+            rows = [Row(key, data) for key, data in sorted(merged.items()) if data is not None]
+            if rows or until == end:
+                return rows[:rows_max]
+            start = until
+
+    def _staged_keys(self, start: Key, end: Key, count_max: int) -> list[Key]:
+        """No scan covers more than one kind."""
+        index, kind = self._sorted.get(start[0]), start[0]
+        if index is None:
+            index = self._sorted[kind] = sorted(
+                {key for key in self._staging.staged_keys() if key[0] == kind}
+            )
+        first = bisect_left(index, start)
+        return index[first : min(first + count_max, bisect_left(index, end))]

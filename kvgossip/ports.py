@@ -1,0 +1,52 @@
+"""The client ports of one node. They are bound before it starts, so a port in use fails the start at once."""
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+
+from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.listeners.listener import ClientListener
+from kvgossip.runtime.node import Node
+from kvgossip.runtime.transport.websocket import bind
+
+_Start = Callable[[Node, socket.socket], Awaitable[ClientListener]]
+
+
+class ClientPorts:
+    """``http`` is the address for HTTP clients, or None for no port. Raises ``OSError``.
+
+    A front end is imported when its port is bound. Once the node runs, an import would stall its event loop.
+    """
+
+    def __init__(self, http: str | None) -> None:
+        self._front_ends: dict[socket.socket, _Start] = {}
+        self.http_bound: Endpoint | None = None
+        self.redis_bound: Endpoint | None = None
+        self._listeners: list[ClientListener] = []
+        if http is not None:
+            from kvgossip.api.server import start_api
+
+            self.http_bound = self._bind(http, start_api)
+
+    def bind_redis(self, address: str | None) -> None:
+        """Add the port for Redis clients, unless ``address`` is None. Raises ``OSError``."""
+        if address is not None:
+            from kvgossip.resp.server import start_redis
+
+            self.redis_bound = self._bind(address, start_redis)
+
+    async def serve(self, node: Node) -> None:
+        for sock, start in self._front_ends.items():
+            self._listeners.append(await start(node, sock))
+
+    async def close(self) -> None:
+        """Let the requests in flight finish, and close all connections."""
+        listeners, self._listeners = self._listeners, []
+        await asyncio.gather(*[listener.close() for listener in listeners])
+        for sock in self._front_ends:
+            sock.close()
+
+    def _bind(self, address: str, start: _Start) -> Endpoint:
+        sock = bind(Endpoint.parse(address))
+        self._front_ends[sock] = start
+        return Endpoint.of(sock)

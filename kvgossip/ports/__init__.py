@@ -1,1 +1,0 @@
-"""Opens the ports on which a node serves clients, for ``kvgossip serve`` and for an embedded node."""

@@ -1,0 +1,111 @@
+"""Which transfers between this node and other zones are under way, so that no other exchange repeats them.
+
+An exchange with another zone *reserves* that zone for its peer. Exchanges with the zone's other nodes wait
+until it has ended, and then a little longer, so that they get the data from that peer instead. Exchanges also
+wait while a zone is pushing a backlog of writes, which they would fetch a second time.
+
+Every wait ends by itself: a reservation expires when its peer falls silent, and a backlog delays anti-entropy
+by at most ``BACKLOG_MS_MAX``. There is at most one record of each kind per zone.
+"""
+
+from dataclasses import dataclass
+
+from kvgossip.config import Tuning
+from kvgossip.model.ids import Address
+from kvgossip.protocol.cross_zone.zone_map import ZoneMap, ZoneMember
+
+OPENED_TIMEOUTS = 2
+"""How long a reservation lasts after the opening, in multiples of ``exchange_timeout_ms``."""
+IDLE_TIMEOUTS = 8
+"""How long it lasts after any later message, and how long an announced push is expected."""
+ENDED_TIMEOUTS = 2
+"""How long it lasts after the end of an exchange that transferred entries."""
+BACKLOG_MS_MAX = 60_000
+
+
+@dataclass(slots=True)
+class _Reservation:
+    peer: Address
+    until_ms: int
+    is_running: bool = True
+    keep_until_ms: int = 0
+    """When the wait after the last exchange that transferred entries ends."""
+    has_transferred: bool = False
+
+
+@dataclass(slots=True)
+class _Backlog:
+    writer: Address
+    since_ms: int
+    until_ms: int
+
+
+class Reservations:
+    """The reservations and the incoming backlogs, by zone."""
+
+    def __init__(self, tuning: Tuning) -> None:
+        self._timeout_ms = tuning.exchange_timeout_ms
+        self._reservations: dict[str, _Reservation] = {}
+        self._backlogs: dict[str, _Backlog] = {}
+
+    def set_map(self, zone_map: ZoneMap) -> None:
+        """Forget the transfers of members that are no longer live."""
+        self._backlogs = {zone: backlog for zone, backlog in self._backlogs.items() if zone in zone_map.far}
+        self._reservations = {
+            zone: reservation
+            for zone, reservation in self._reservations.items()
+            if (holder := zone_map.find(reservation.peer)) is not None and holder.is_live
+        }
+
+    def is_reserved(self, zone: str, now_ms: int) -> bool:
+        reservation = self._reservations.get(zone)
+        return reservation is not None and now_ms < reservation.until_ms
+
+    def is_blocked(self, peer: ZoneMember, now_ms: int) -> bool:
+        """True if an exchange with ``peer`` would probably repeat a transfer that is under way."""
+        backlog = self._backlogs.get(peer.zone)
+        if backlog is not None and now_ms < min(backlog.until_ms, backlog.since_ms + BACKLOG_MS_MAX):
+            return True
+        return self.is_reserved(peer.zone, now_ms) and self._reservations[peer.zone].peer != peer.address
+
+    def reserve(self, peer: ZoneMember, now_ms: int) -> None:
+        """An exchange with ``peer`` has found that the roots differ."""
+        until_ms = now_ms + OPENED_TIMEOUTS * self._timeout_ms
+        if not self.is_reserved(peer.zone, now_ms):
+            self._reservations[peer.zone] = _Reservation(peer.address, until_ms)
+        elif (reservation := self._held_by(peer)) is not None:
+            reservation.is_running, reservation.until_ms = True, max(reservation.until_ms, until_ms)
+
+    def note_progress(self, peer: ZoneMember, now_ms: int, *, has_transferred: bool) -> None:
+        reservation = self._held_by(peer)
+        if reservation is not None and reservation.is_running:
+            reservation.until_ms = now_ms + IDLE_TIMEOUTS * self._timeout_ms
+            reservation.has_transferred |= has_transferred
+
+    def note_ended(self, peer: ZoneMember, now_ms: int) -> None:
+        reservation = self._held_by(peer)
+        if reservation is None or not reservation.is_running:
+            return
+        if reservation.has_transferred:
+            reservation.keep_until_ms = now_ms + ENDED_TIMEOUTS * self._timeout_ms
+        reservation.is_running = reservation.has_transferred = False
+        reservation.until_ms = reservation.keep_until_ms
+        self._backlogs.pop(peer.zone, None)  # anti-entropy has had its turn
+
+    def expect_backlog(self, writer: ZoneMember, now_ms: int) -> None:
+        """``writer`` has announced a large push."""
+        backlog = self._backlogs.get(writer.zone)
+        since_ms = backlog.since_ms if backlog is not None and now_ms < backlog.until_ms else now_ms
+        self._backlogs[writer.zone] = _Backlog(
+            writer.address, since_ms, now_ms + IDLE_TIMEOUTS * self._timeout_ms
+        )
+
+    def note_pushed(self, writer: ZoneMember, now_ms: int) -> None:
+        """A push has arrived. If the backlog goes on, the next announcement follows shortly."""
+        backlog = self._backlogs.get(writer.zone)
+        if backlog is not None and backlog.writer == writer.address:
+            backlog.until_ms = min(backlog.until_ms, now_ms + self._timeout_ms)
+
+    def _held_by(self, peer: ZoneMember) -> _Reservation | None:
+        reservation = self._reservations.get(peer.zone)
+        return reservation if reservation is not None and reservation.peer == peer.address else None

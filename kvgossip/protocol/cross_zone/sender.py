@@ -1,0 +1,491 @@
+"""Sends new writes to one node in each other zone, which then gossips them within its zone.
+
+The receiver is the zone's gateway, or another node if that fails (``receivers.py``). Anti-entropy takes over
+a backlog that is too long, or for a zone that is unreachable. It also takes over a large one after a network
+failure, because it sends only what has not arrived.
+
+A zone that only a third zone can reach gets its writes through that relay (``route.py``). The relay is sent
+every write anyway, so the push merely names the zones to forward it to, and crosses each link once.
+
+A premature timeout would send data twice over a link that is already congested. The timeout therefore grows
+with the size of a push, and restarts when the receiver shows signs of life. An offer is acknowledged only
+after the transfer, so entries of more than one chunk have their own window and do not delay small writes.
+
+Invariants: each zone has at most ``rumors_hot_max`` unacknowledged keys, and ``PUSHES_MAX`` unacknowledged
+pushes per window.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import count
+
+from kvgossip.config import CHUNK_BYTES, Tuning
+from kvgossip.model.ids import Address, Key
+from kvgossip.model.superseded_dots import Trail
+from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, Receivers, Verdict
+from kvgossip.protocol.cross_zone.route import Route
+from kvgossip.protocol.cross_zone.zone_map import ZoneMap
+from kvgossip.protocol.gossip.rumor_mongering import OVERTAKEN_BYTES, ReadRow, encode_overtaken
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.wire.messages import Carried, Offer, RouteAnswer, RouteAsk, RumorAnswer, RumorPush
+
+PUSHES_MAX = 8
+BATCHES_MAX = 2
+"""More than this many pushes are in flight only while together they are smaller than as many full batches."""
+SLOW_BYTES_PER_MS = 32
+"""A push may take as long as it would at this rate (256 kbit/s) before its timeout starts."""
+PATIENCE_TIMEOUTS = 5
+"""A receiver that sends other frames but makes no progress has failed after this many timeouts."""
+
+
+@dataclass(slots=True)
+class _Update:
+    """A key that a zone has not acknowledged. Its entry is read when it is sent."""
+
+    key: Key
+    trail: Trail
+    relay_to: frozenset[str] = frozenset()
+    """The zones to which the receiver should forward it."""
+    is_repeat: bool = False
+    """The zone was already sent the entry, so an offer is enough to have it forwarded."""
+
+
+@dataclass(slots=True)
+class _Push:
+    to: Address
+    updates: list[_Update]
+    size: int
+    started_ms: int
+    """When it was sent, or when the receiver last made progress on it or on an earlier push."""
+    heard_ms: int
+    is_overtaken: bool = False
+    """A later push was acknowledged, so this one is lost rather than queued."""
+
+
+@dataclass(slots=True)
+class _Window:
+    queue: OrderedDict[Key, _Update] = field(default_factory=OrderedDict)
+    pushes: dict[int, _Push] = field(default_factory=dict)
+    """By sequence number, oldest first."""
+
+
+@dataclass(slots=True)
+class _Zone:
+    name: str
+    receivers: Receivers
+    route: Route
+    askers: list[Address] = field(default_factory=list)
+    """The live peers that wait to learn whether this node reaches the zone."""
+    updates: OrderedDict[Key, _Update] = field(default_factory=OrderedDict)
+    entries: _Window = field(default_factory=_Window)
+    offers: _Window = field(default_factory=_Window)
+    repair_ms: int | None = None
+    """When to ask anti-entropy to deliver the writes that were made while the zone was unreachable."""
+
+    @property
+    def windows(self) -> tuple[_Window, _Window]:
+        return self.entries, self.offers
+
+    @property
+    def is_direct(self) -> bool:
+        """True if writes are pushed to the zone itself."""
+        return self.route.relay is None and not self.receivers.is_unreachable
+
+    def take_updates(self) -> list[_Update]:
+        """Remove everything that is queued or in flight."""
+        updates = list(self.updates.values())
+        self.updates.clear()
+        self.entries, self.offers = _Window(), _Window()
+        return updates
+
+
+class ZoneSender:
+    """The writes that this node has accepted or relays, on their way to other zones."""
+
+    def __init__(self, tuning: Tuning, outbox: Outbox, load: ReadRow, load_offer: ReadRow) -> None:
+        """``load_offer`` reads an entry as an offer, however small it is."""
+        self._tuning = tuning
+        self._outbox = outbox
+        self._load = load
+        self._load_offer = load_offer
+        self._map = ZoneMap()
+        self._zones: dict[str, _Zone] = {}
+        self._zone_at: dict[Address, _Zone] = {}
+        self._sequences = count(BACKLOG_NOTICE.sequence + 1)
+        self._flush_ms: int | None = None
+        self.skipped: list[Address] = []
+        """The gateways of zones to which anti-entropy has to deliver writes that were discarded here."""
+        self.sent_count = 0
+        self.useful_count = 0
+
+    @property
+    def backlog_count(self) -> int:
+        """The unacknowledged keys of the zone that is furthest behind."""
+        return max((len(zone.updates) for zone in self._zones.values()), default=0)
+
+    def set_map(self, zone_map: ZoneMap, now_ms: int) -> None:
+        previous, self._zones, self._map = self._zones, {}, zone_map
+        for name, members in zone_map.far.items():
+            zone = self._zones[name] = previous.get(name) or _Zone(
+                name, Receivers(self._tuning, self._outbox), Route(self._tuning)
+            )
+            live = [member.address for member in members]
+            zone.receivers.set_members(live)
+            for window in zone.windows:
+                for to in [push.to for push in window.pushes.values() if push.to not in live]:
+                    self._requeue(zone, window, to)
+                    self._flush_by(now_ms)
+        self._zone_at = {address: zone for zone in self._zones.values() for address in zone.receivers.members}
+        for name, zone in previous.items():
+            if name not in self._zones:
+                self._abandon_relay(zone, zone.take_updates(), now_ms)
+        for zone in self._zones.values():
+            zone.askers = [address for address in zone.askers if address in self._zone_at]
+            self._watch_silence(zone, now_ms)
+
+    def add(self, key: Key, trail: Trail, now_ms: int, *, except_zone: str | None = None) -> None:
+        """Send the current version of ``key`` to every other zone but ``except_zone``."""
+        relayed: dict[str, list[str]] = {}
+        for name, zone in self._zones.items():
+            if zone.route.relay is not None and name != except_zone:
+                relayed.setdefault(zone.route.relay, []).append(name)
+        for name, zone in self._zones.items():
+            if name in relayed:
+                self._enqueue(zone, _Update(key, trail, frozenset(relayed[name])), now_ms)
+            elif zone.route.relay is None and name != except_zone:
+                self._enqueue(zone, _Update(key, trail), now_ms)
+
+    def forward(
+        self, sender: Address, zones: Sequence[str], updates: Sequence[tuple[Key, Trail]], now_ms: int
+    ) -> None:
+        """Relay a durable push from ``sender`` to ``zones``.
+
+        If this node has no direct link either, ``sender`` is told to drop its route, which ends any loop.
+        """
+        for name in sorted(self._zones.keys() & zones):
+            zone = self._zones[name]
+            if not zone.is_direct:
+                self._outbox.send(sender, RouteAnswer(name, is_reachable=False))
+            for key, trail in updates:
+                self._reroute(zone, key, trail, now_ms)
+
+    def handle_route_ask(self, sender: Address, ask: RouteAsk, now_ms: int) -> None:
+        zone = self._zones.get(ask.zone)
+        if zone is not None and sender in self._zone_at:
+            if sender not in zone.askers:
+                zone.askers.append(sender)
+            self._probe(zone, now_ms)
+
+    def handle_route_answer(self, sender: Address, answer: RouteAnswer, now_ms: int) -> None:
+        zone, relay = self._zones.get(answer.zone), self._zone_at.get(sender)
+        if zone is None or relay is None or zone is relay:
+            return
+        if answer.is_reachable and zone.route.is_searching and relay.is_direct:
+            self._switch_to_relay(zone, relay, now_ms)
+        elif not answer.is_reachable and zone.route.relay == relay.name:
+            self._drop_route(zone, now_ms)
+
+    def note_replaced(self, key: Key, trail: Trail) -> None:
+        """A peer's version has replaced the entry, and is what a queued update of ``key`` will carry."""
+        for zone in self._zones.values():
+            update = zone.updates.get(key)
+            if update is not None:
+                update.trail = trail.after(update.trail)
+
+    def take_skipped(self) -> list[Address]:
+        taken, self.skipped = self.skipped, []
+        return taken
+
+    def hurry(self, now_ms: int) -> None:
+        """Send what is queued without waiting for more, because this node is about to leave."""
+        if self._flush_ms is not None:
+            self._flush_by(now_ms)
+
+    def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
+        """An answer that is late, duplicated or of the wrong length is ignored."""
+        zone = self._zone_at.get(sender)
+        if zone is None:
+            return
+        if answer.sequence == PROBE.sequence:
+            zone.receivers.handle_probe_answer(sender, now_ms)
+            while zone.askers:
+                self._outbox.send(zone.askers.pop(), RouteAnswer(zone.name, is_reachable=True))
+            return
+        window = zone.entries if answer.sequence in zone.entries.pushes else zone.offers
+        push = window.pushes.get(answer.sequence)
+        if push is None or push.to != sender or len(push.updates) != len(answer.was_news):
+            return
+        del window.pushes[answer.sequence]
+        zone.route.use_direct_link()
+        if window is zone.entries:
+            zone.route.note_round_trip(now_ms - push.started_ms)
+        self.useful_count += sum(map(bool, answer.was_news))
+        for update in push.updates:
+            if zone.updates.get(update.key) is update:
+                del zone.updates[update.key]
+        for sequence, other in window.pushes.items():
+            if other.to == sender and sequence > answer.sequence:
+                other.started_ms = other.heard_ms = now_ms
+            elif other.to == sender and window is zone.entries:
+                other.is_overtaken = True
+        self._flush(zone, now_ms)
+
+    def handle_fetching(self, sender: Address, now_ms: int) -> None:
+        """``sender`` has asked for a chunk, so it is working on what it was offered."""
+        zone = self._zone_at.get(sender)
+        for push in () if zone is None else zone.offers.pushes.values():
+            if push.to == sender:
+                push.started_ms = push.heard_ms = now_ms
+
+    def handle_heard(self, sender: Address, now_ms: int) -> bool:
+        """A frame has arrived from ``sender``. True if its zone has missed writes."""
+        zone = self._zone_at.get(sender)
+        if zone is None:
+            return False
+        for window in zone.windows:
+            for push in window.pushes.values():
+                if push.to == sender and not push.is_overtaken:
+                    push.heard_ms = now_ms
+        zone.route.heard_ms = now_ms
+        zone.route.use_direct_link()
+        return zone.receivers.handle_heard()
+
+    def handle_send_failed(self, to: Address, now_ms: int) -> None:
+        zone = self._zone_at.get(to)
+        if zone is None:
+            return
+        zone.route.heard_ms = None
+        for window in zone.windows:
+            if self._requeue(zone, window, to):
+                zone.receivers.handle_failed(to, now_ms)
+                self._watch_silence(zone, now_ms)
+
+    def handle_timer(self, now_ms: int) -> None:
+        for zone, window, push in list(self._oldest_pushes()):
+            if self._deadline_ms(push) <= now_ms:
+                self._requeue(zone, window, push.to)
+                zone.receivers.handle_failed(push.to, now_ms)
+                self._watch_silence(zone, now_ms)
+        is_due = self._flush_ms is not None and self._flush_ms <= now_ms
+        if is_due:
+            self._flush_ms = None
+        for zone in self._zones.values():
+            if zone.repair_ms is not None and zone.repair_ms <= now_ms:
+                zone.repair_ms = None
+                self._leave_to_anti_entropy(zone)
+            verdict = zone.receivers.take_verdict(now_ms)
+            if verdict is not None:
+                self._follow_verdict(zone, verdict, now_ms)
+            if zone.route.deadline_ms is not None and zone.route.deadline_ms <= now_ms:
+                self._review_route(zone, now_ms)
+            if is_due or verdict is not None:
+                self._flush(zone, now_ms)
+
+    def next_deadline_ms(self) -> int | None:
+        if not self._zones:
+            return None
+        deadlines = [self._flush_ms, *(zone.receivers.probing_until_ms for zone in self._zones.values())]
+        deadlines += [zone.repair_ms for zone in self._zones.values()]
+        deadlines += [zone.route.deadline_ms for zone in self._zones.values()]
+        deadlines += [self._deadline_ms(push) for _, _, push in self._oldest_pushes()]
+        return min([deadline_ms for deadline_ms in deadlines if deadline_ms is not None], default=None)
+
+    def check_invariants(self) -> None:
+        for zone in self._zones.values():
+            assert len(zone.updates) <= self._tuning.rumors_hot_max
+            if zone.route.relay is not None:
+                assert self._zones[zone.route.relay].is_direct, "a relay is out of reach"
+                assert not zone.updates, "a write waits for a link that is not in use"
+            moving: set[Key] = set()
+            for window in zone.windows:
+                assert len(window.pushes) <= PUSHES_MAX
+                is_due = self._flush_ms is not None or zone.receivers.probing_until_ms is not None
+                assert not window.queue or window.pushes or is_due, "a queue is stuck"
+                moving.update(window.queue, (u.key for push in window.pushes.values() for u in push.updates))
+            assert moving.issuperset(zone.updates), "a write is neither queued nor in flight"
+
+    # -- sending
+
+    def _enqueue(self, zone: _Zone, update: _Update, now_ms: int) -> None:
+        if not zone.is_direct:  # the gateway of this node's zone may still reach it
+            zone.repair_ms = zone.repair_ms or now_ms + self._tuning.rumor_timeout_ms
+            return
+        key = update.key
+        if earlier := zone.updates.get(key):
+            update.trail = earlier.trail if update.is_repeat else update.trail.after(earlier.trail)
+        if unsent := zone.offers.queue.pop(key, None) or zone.entries.queue.get(key):
+            update.relay_to |= unsent.relay_to
+            update.is_repeat &= unsent.is_repeat
+        zone.updates[key] = zone.entries.queue[key] = update
+        if len(zone.updates) > self._tuning.rumors_hot_max:
+            self._drop_oldest(zone)
+        self._flush_by(now_ms + self._tuning.rumor_coalesce_ms)
+
+    def _flush_by(self, at_ms: int) -> None:
+        self._flush_ms = at_ms if self._flush_ms is None else min(self._flush_ms, at_ms)
+
+    def _flush(self, zone: _Zone, now_ms: int) -> None:
+        to = zone.receivers.choose(now_ms)
+        if to is None:
+            return
+        for window in zone.windows:
+            while window.queue and self._has_room(window):
+                self._push(zone, window, to, now_ms)
+        if zone.entries.queue and not zone.entries.pushes:  # an offered entry has shrunk
+            self._flush_by(now_ms)
+        self._watch_silence(zone, now_ms)
+
+    def _has_room(self, window: _Window) -> bool:
+        if len(window.pushes) < BATCHES_MAX:
+            return True
+        size = sum(push.size for push in window.pushes.values())
+        return len(window.pushes) < PUSHES_MAX and size < BATCHES_MAX * self._tuning.batch_bytes_max
+
+    def _push(self, zone: _Zone, window: _Window, to: Address, now_ms: int) -> None:
+        """Send one batch. An update that turns out to belong to the other window moves there."""
+        tuning = self._tuning
+        batch: list[tuple[_Update, Carried | Offer]] = []
+        size = 0
+        while window.queue and size < tuning.batch_bytes_max and len(batch) < tuning.batch_rows_max:
+            if batch and next(iter(window.queue.values())).relay_to != batch[0][0].relay_to:
+                break
+            key, update = window.queue.popitem(last=False)
+            item = self._load_offer(key) if update.is_repeat else self._load(key)
+            proper = zone.offers if isinstance(item, Offer) and item.size > CHUNK_BYTES else zone.entries
+            if item is None:
+                del zone.updates[key]
+            elif proper is not window:
+                proper.queue[key] = update
+            else:
+                batch.append((update, item))
+                size += item.size if isinstance(item, Offer) else len(key) + len(item.data)
+                size += OVERTAKEN_BYTES * len(update.trail.overtaken)
+        if not batch:
+            return
+        batch.sort(key=lambda pair: isinstance(pair[1], Offer))  # the order of the answer
+        updates, items = [update for update, _ in batch], [item for _, item in batch]
+        sequence = next(self._sequences)
+        window.pushes[sequence] = _Push(to, updates, size, now_ms, now_ms)
+        self.sent_count += len(items)
+        entries = tuple(item for item in items if isinstance(item, Carried))
+        offers = tuple(item for item in items if isinstance(item, Offer))
+        overtaken = encode_overtaken(enumerate(update.trail.overtaken for update in updates))
+        if entries and (window.queue or size >= tuning.batch_bytes_max // 4):
+            self._outbox.send(to, BACKLOG_NOTICE)
+        relay_to = tuple(sorted(updates[0].relay_to))
+        if relay_to and not self._can_relay(to):  # a node of an older release has become the receiver
+            relay_to = ()
+            self._abandon_relay(zone, updates, now_ms)
+        self._outbox.send(to, RumorPush(sequence, entries, offers, overtaken, relay_to=relay_to))
+
+    def _drop_oldest(self, zone: _Zone) -> None:
+        key, _ = zone.updates.popitem(last=False)
+        for window in zone.windows:
+            window.queue.pop(key, None)
+        self._leave_to_anti_entropy(zone)
+
+    def _leave_to_anti_entropy(self, zone: _Zone) -> None:
+        if zone.receivers.members[0] not in self.skipped:
+            self.skipped.append(zone.receivers.members[0])
+
+    # -- relays
+
+    def _watch_silence(self, zone: _Zone, now_ms: int) -> None:
+        """Search for a relay if ``zone`` does not respond soon. That takes a third zone."""
+        if len(self._zones) > 1 and (zone.updates or zone.receivers.is_unreachable):
+            oldest = next(iter(zone.entries.pushes.values()), None)
+            size = CHUNK_BYTES if zone.offers.pushes else 0
+            size += 0 if oldest is None else oldest.size
+            zone.route.expect_answer(now_ms, transit_ms=size // SLOW_BYTES_PER_MS)
+
+    def _review_route(self, zone: _Zone, now_ms: int) -> None:
+        if zone.route.relay is not None:
+            zone.route.use_relay(zone.route.relay, now_ms)
+            self._probe(zone, now_ms)
+        elif zone.updates or zone.receivers.is_unreachable:
+            if not zone.route.is_searching:  # a receiver may ignore a push, for example if its disk is full
+                self._probe(zone, now_ms)
+            for address in zone.route.search(self._relay_candidates(zone, now_ms), now_ms):
+                self._outbox.send(address, RouteAsk(zone.name))
+        else:
+            zone.route.use_direct_link()
+
+    def _relay_candidates(self, target: _Zone, now_ms: int) -> list[Address]:
+        """The receivers of the zones that might relay to ``target``, the most recently heard first."""
+        zones = [zone for zone in self._zones.values() if zone is not target and zone.is_direct]
+        zones = [zone for zone in zones if not zone.route.is_searching] or zones
+        zones.sort(key=lambda zone: -(zone.route.heard_ms or 0))
+        return [to for zone in zones if (to := zone.receivers.choose(now_ms)) and self._can_relay(to)]
+
+    def _can_relay(self, address: Address) -> bool:
+        peer = self._map.find(address)
+        return peer is not None and peer.can_relay
+
+    def _probe(self, zone: _Zone, now_ms: int) -> None:
+        self._outbox.send(zone.receivers.choose(now_ms) or zone.receivers.members[0], PROBE)
+
+    def _switch_to_relay(self, zone: _Zone, relay: _Zone, now_ms: int) -> None:
+        zone.route.use_relay(relay.name, now_ms)
+        zone.receivers.stop_probing()
+        updates = zone.take_updates()
+        self._abandon_relay(zone, updates, now_ms)
+        for update in updates:
+            self._reroute(zone, update.key, update.trail, now_ms)
+
+    def _reroute(self, zone: _Zone, key: Key, trail: Trail, now_ms: int) -> None:
+        """Queue a key for ``zone`` alone. Its relay, if it has one, gets the entry by another push."""
+        if zone.route.relay is None:
+            self._enqueue(zone, _Update(key, trail), now_ms)
+        else:
+            update = _Update(key, trail, frozenset([zone.name]), is_repeat=True)
+            self._enqueue(self._zones[zone.route.relay], update, now_ms)
+
+    def _abandon_relay(self, relay: _Zone, updates: Sequence[_Update], now_ms: int) -> None:
+        """Stop routing through ``relay``, and return its ``updates`` to the zones that they were for."""
+        for zone in self._zones.values():
+            if zone.route.relay == relay.name:
+                self._drop_route(zone, now_ms)
+                for update in updates:
+                    if zone.name in update.relay_to:
+                        self._enqueue(zone, _Update(update.key, update.trail), now_ms)
+
+    def _drop_route(self, zone: _Zone, now_ms: int) -> None:
+        zone.route.use_direct_link()
+        self._watch_silence(zone, now_ms)
+
+    # -- failures
+
+    def _oldest_pushes(self) -> Iterator[tuple[_Zone, _Window, _Push]]:
+        """Only the oldest push of a window can time out, because the others are queued behind it."""
+        for zone in self._zones.values():
+            for window in zone.windows:
+                if window.pushes:
+                    yield zone, window, next(iter(window.pushes.values()))
+
+    def _deadline_ms(self, push: _Push) -> int:
+        timeout_ms = 2 * self._tuning.rumor_timeout_ms
+        transit_ms = min(push.size, self._tuning.batch_bytes_max) // SLOW_BYTES_PER_MS
+        return transit_ms + min(push.heard_ms + timeout_ms, push.started_ms + PATIENCE_TIMEOUTS * timeout_ms)
+
+    def _follow_verdict(self, zone: _Zone, verdict: Verdict, now_ms: int) -> None:
+        if verdict is Verdict.UNREACHABLE:
+            self._abandon_relay(zone, zone.take_updates(), now_ms)
+            self._watch_silence(zone, now_ms)
+            self._leave_to_anti_entropy(zone)
+        elif verdict is Verdict.RECOVERED and len(zone.entries.queue) > self._tuning.hot_after_exchange_max:
+            while zone.entries.queue:
+                del zone.updates[zone.entries.queue.popitem()[0]]
+            self._leave_to_anti_entropy(zone)
+
+    def _requeue(self, zone: _Zone, window: _Window, to: Address) -> bool:
+        """Put the updates that were sent to ``to`` back at the front of the queue. True if there were any."""
+        sequences = [sequence for sequence, push in window.pushes.items() if push.to == to]
+        for sequence in reversed(sequences):
+            for update in reversed(window.pushes.pop(sequence).updates):
+                if zone.updates.get(update.key) is update:
+                    window.queue[update.key] = update
+                    window.queue.move_to_end(update.key, last=False)
+                elif later := zone.updates.get(update.key):
+                    later.relay_to |= update.relay_to
+        return bool(sequences)

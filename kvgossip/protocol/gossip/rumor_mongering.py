@@ -1,0 +1,573 @@
+"""Rumor mongering: news is pushed to a few peers at once, and loses interest as they turn out to know it.
+
+Source: Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry, "Epidemic Algorithms for
+Replicated Database Maintenance" (1987), section 1.4. The default is push, feedback, counter. The counter
+belongs to a *version* and returns to zero on a useful contact; otherwise the residue, the share of nodes that
+a rumor misses, would rise by half. A time-out is neither useful nor useless; otherwise a partition would end
+hot rumors. The other variants of the paper are choices of policy: pull and push-pull (who begins a contact),
+blind (every contact counts as useless), coin (interest is lost with probability 1/k), uniform targets.
+
+We leave the paper in three places:
+
+* A rumor is not offered to a peer that sent it or answered for it. So it is also over once every reachable
+  peer is known to have it.
+* Contacts are driven by events. A round begins a few milliseconds after the first fresh news and takes along
+  all other fresh news. So the round interval bounds cost, not latency.
+* The node that took a write sends it to ``own_fanout`` peers at once, as direct mail does (section 1.2), but
+  in addition to mongering. Where that reaches every peer, the others begin a round later, and most writes
+  never become rumors (``protocol/gossip/replication_log.py``).
+
+A peer that let two pushes in a row time out is left out until any frame comes from it. Its return starts an
+exchange, which brings it what it missed. Direct mail is kept for it until it is down, because only the origin
+sends it.
+
+On a slow link, a push is not repeated while it may still be queued, or while the peer fetches what it offers
+(``protocol/flow_control/retransmission.py``). An empty push follows it as a probe, and shows that it was lost if the peer answers
+the probe first. Offers of a chunk or more have pushes of their own, so that other rumors overtake them.
+
+Gossip stays within a zone. ``protocol/cross_zone/sender.py`` carries writes to the other zones.
+
+"Was it news" is an input (the answer message); whether a version is news here is the replica's business.
+
+Invariants: at most ``rumors_hot_max`` versions are hot; the oldest is dropped first, and ``take_dropped``
+says so. At most ``PUSHES_MAX`` pushes to one peer are unanswered, besides ``LARGE_PUSHES_MAX`` with large
+offers, and a version is in at most one of them.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from random import Random
+
+from kvgossip.config import CHUNK_BYTES, RumorDirection, RumorTargets, Tuning
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.encoding.entries import encode_clock
+from kvgossip.model.ids import Address, Key
+from kvgossip.model.superseded_dots import NO_TRAIL, Trail
+from kvgossip.protocol.flow_control.retransmission import PushTimer
+from kvgossip.protocol.outbox import Outbox
+from kvgossip.protocol.peer_selection import choose_at_random
+from kvgossip.wire.messages import Carried, Offer, Overtaken, RumorAnswer, RumorPull, RumorPush
+
+PUSHES_MAX = 2
+"""Unanswered pushes to one peer."""
+LARGE_PUSHES_MAX = 4
+"""Further ones that offer entries of a chunk or more. They are answered only after their transfers."""
+OVERTAKEN_BYTES = 28
+"""About what an overtaken write takes in a push."""
+TIMEOUTS_MAX = 2
+"""After this many time-outs in a row a peer gets no more rumors until a frame comes from it."""
+
+ReadRow = Callable[[Key], Carried | Offer | None]
+"""The committed entry of a key, as it travels; None if there is none that can be read."""
+
+
+@dataclass(slots=True)
+class Rumor:
+    """One hot version of one key."""
+
+    key: Key
+    version: int
+    knows: set[Address]
+    useless_count: int = 0
+    waiting: set[Address] = field(default_factory=set)
+    """Peers that it is queued for or was sent to, unanswered."""
+    is_scheduled: bool = False
+    is_own: bool = False
+    """A client wrote it here, and it was not sent to anybody yet."""
+    trail: Trail = NO_TRAIL
+
+
+@dataclass(slots=True)
+class _Push:
+    """An unanswered message."""
+
+    to: Address
+    rumors: list[Rumor]
+    timer: PushTimer
+    offered: dict[Key, Rumor]
+    """Those of ``rumors`` that the peer has to fetch."""
+    is_large: bool
+    is_being_fetched: bool = False
+
+
+@dataclass(slots=True)
+class _Contact:
+    """What is on its way to one address."""
+
+    queue: deque[Rumor] = field(default_factory=deque)
+    large_queue: deque[tuple[Rumor, Offer]] = field(default_factory=deque)
+    pushes: int = 0
+    large_pushes: int = 0
+    last_probe: int = 0
+    timeouts: int = 0
+
+
+class RumorMonger:
+    """The hot versions of a node and their contacts."""
+
+    def __init__(self, tuning: Tuning, rng: Random, outbox: Outbox, load: ReadRow) -> None:
+        self._tuning = tuning
+        self._rng = rng
+        self._outbox = outbox
+        self._load = load
+        self._hot: OrderedDict[Key, Rumor] = OrderedDict()
+        self._due: deque[tuple[int, Rumor]] = deque()
+        """When to send fresh rumors, in order of time."""
+        self._due_again: deque[tuple[int, Rumor]] = deque()
+        """When to send other rumors again, in order of time."""
+        self._peers: dict[Address, _Contact] = {}
+        self._pushes: dict[int, _Push] = {}
+        self._next_sequence = 1
+        self._is_informed = tuning.rumor_targets is not RumorTargets.UNIFORM
+        self._mails = tuning.rumor_targets is RumorTargets.MAIL
+        self._pulls = tuning.rumor_direction is not RumorDirection.PUSH
+        self._next_pull_ms = 0
+        self._targets: Sequence[Address] = ()
+        self.serial_peers: Collection[Address] = ()
+        """Peers that are offered one large entry at a time: up to release 0.3.0, a node that fetches several
+        over a slow link lets them time out behind each other."""
+        self.was_dropped = False
+        """True if a version was dropped for want of room since the last ``take_dropped``."""
+        self.sent_count = 0
+        self.useful_count = 0
+        self._made_hot_count = 0
+
+    @property
+    def hot_count(self) -> int:
+        return len(self._hot)
+
+    @property
+    def removed_count(self) -> int:
+        """Versions that are no longer hot: known by enough, overwritten or given up."""
+        return self._made_hot_count - len(self._hot)
+
+    @property
+    def unshared_count(self) -> int:
+        """How many hot versions no peer is known to have. Takes a step for each hot version."""
+        return sum(not rumor.knows for rumor in self._hot.values())
+
+    def is_hot(self, key: Key) -> bool:
+        return key in self._hot
+
+    # -- inputs
+
+    def hurry(self, now_ms: int) -> None:
+        """Send everything hot at once, because this node is about to leave."""
+        for due in (self._due, self._due_again):
+            waiting = [(now_ms, rumor) for _, rumor in due]
+            due.clear()
+            due.extend(waiting)
+
+    def set_targets(self, targets: Sequence[Address]) -> None:
+        """Set the live peers to gossip with.
+
+        ``targets`` is kept and not copied, so that many nodes of one process can share one.
+        """
+        self._targets = targets
+        if self._peers:
+            present = set(targets)
+            for address in [a for a in self._peers if a not in present]:
+                self._forget_peer(address)
+        if self._mails:
+            for rumor in list(self._hot.values()):
+                self._drop_if_nothing_moves(rumor)
+
+    def make_hot(
+        self,
+        key: Key,
+        version: int,
+        source: Address | None,
+        now_ms: int,
+        trail: Trail = NO_TRAIL,
+        *,
+        was_held: bool = False,
+    ) -> None:
+        """A version is news here. ``source`` is the peer that sent it, None if a client or another zone did.
+
+        ``was_held``: it has waited for a round already, and a later version may have come meanwhile.
+        """
+        old = self._hot.get(key)
+        if was_held and old is not None and old.version != version and old.trail.includes(trail):
+            return
+        self._hot.pop(key, None)
+        if old is not None and old.version == version:
+            self._hot[key] = old
+            if source is not None:
+                self.note_known(key, version, source)
+            return
+        if old is not None and old.is_own:
+            source = None  # the new version has a write of this node, which ``source`` lacks
+        targets = self._targets
+        if self._is_informed and not self._pulls and len(targets) == 1 and targets[0] == source:
+            return  # the only peer has sent it
+        if self._mails and source is not None and old is None:
+            return  # only its origin mails it; but a key that was hot here goes out in its merged version
+        self._made_hot_count += 1
+        if old is not None and any(address not in old.knows for address in targets):
+            trail = trail.after(old.trail)
+        knows = set() if source is None else {source}
+        rumor = Rumor(key, version, knows, is_own=source is None, trail=trail)
+        self._hot[key] = rumor
+        if source is not None and not was_held and len(targets) <= self._tuning.own_fanout:
+            # Its origin sends it to everybody just now. To make sure, this node joins in a round later.
+            self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
+        else:
+            self._schedule(rumor, self._due, now_ms + self._tuning.rumor_coalesce_ms)
+        if len(self._hot) > self._tuning.rumors_hot_max:
+            self._hot.popitem(last=False)
+            self.was_dropped = True
+
+    def take_dropped(self) -> bool:
+        """True if a version was dropped since the last call: an exchange has to bring it to the others."""
+        was_dropped, self.was_dropped = self.was_dropped, False
+        return was_dropped
+
+    def note_known(self, key: Key, version: int, peer: Address) -> None:
+        """``peer`` showed that it holds this version: do not offer it there."""
+        rumor = self._hot.get(key)
+        if rumor is not None and rumor.version == version:
+            rumor.knows.add(peer)
+            if self._mails:
+                self._drop_if_nothing_moves(rumor)
+
+    def handle_answer(self, sender: Address, answer: RumorAnswer, now_ms: int) -> None:
+        """Feedback on a push. Ignored if it is late, doubled or of another length than the push."""
+        push = self._pushes.get(answer.sequence)
+        if push is None and not answer.was_news:
+            self._handle_probed(sender, answer.sequence, now_ms)
+        if push is None or push.to != sender or len(push.rumors) != len(answer.was_news):
+            return
+        self._end_push(answer.sequence, push)
+        for rumor, was_news in zip(push.rumors, answer.was_news, strict=True):
+            rumor.waiting.discard(sender)
+            rumor.knows.add(sender)
+            if self._hot.get(rumor.key) is not rumor:
+                continue  # overwritten or over meanwhile
+            self.useful_count += was_news
+            if self._loses_interest(rumor, was_news=bool(was_news)):
+                del self._hot[rumor.key]
+            elif not rumor.is_scheduled:
+                self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
+        self._flush_peer(sender, now_ms)
+
+    def handle_fetching(self, sender: Address, key: Key, now_ms: int) -> None:
+        """``sender`` has asked for a chunk of ``key``. What was offered after it is waiting for its turn."""
+        pushes = [(s, push) for s, push in self._pushes.items() if push.to == sender and push.offered]
+        first = min((sequence for sequence, push in pushes if key in push.offered), default=None)
+        for sequence, push in pushes:
+            if first is not None and sequence >= first:
+                push.is_being_fetched = True
+                push.timer.restart(now_ms)
+                self._pushes[sequence] = self._pushes.pop(sequence)
+
+    def handle_pull(self, sender: Address, now_ms: int) -> None:
+        """``sender`` asks for news: push it the hot versions that it may lack."""
+        if sender in self._targets:
+            for rumor in list(islice(self._hot.values(), self._tuning.batch_rows_max)):
+                if self._may_go_to(rumor, sender):
+                    self._enqueue(rumor, sender)
+        self._flush_peer(sender, now_ms)
+
+    def handle_heard(self, sender: Address, now_ms: int) -> bool:
+        """Any frame came from ``sender``: it is reachable. True if it had been left out."""
+        peer = self._peers.get(sender)
+        if peer is None or peer.timeouts == 0:
+            return False
+        was_silent = peer.timeouts >= TIMEOUTS_MAX
+        peer.timeouts = 0
+        if was_silent and self._mails:  # its mail was kept
+            for rumor in self._hot.values():
+                if self._may_go_to(rumor, sender):
+                    self._enqueue(rumor, sender)
+            self._flush_peer(sender, now_ms)
+        return was_silent
+
+    def handle_send_failed(self, to: Address, now_ms: int) -> None:
+        """What was on its way to ``to`` may be lost: neither useful nor useless; try again later."""
+        for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == to]:
+            self._give_back(sequence, push, now_ms)
+
+    def handle_timer(self, now_ms: int) -> None:
+        for sequence, push in [(s, p) for s, p in self._pushes.items() if p.timer.deadline_ms <= now_ms]:
+            self._time_out(sequence, push, now_ms)
+        if self._due and self._due[0][0] <= now_ms:
+            for _ in range(len(self._due)):
+                self._take_turn(self._due, now_ms)
+        while self._due_again and self._due_again[0][0] <= now_ms:
+            self._take_turn(self._due_again, now_ms)
+        for address in list(self._peers):
+            self._flush_peer(address, now_ms)
+        if self._pulls and now_ms >= self._next_pull_ms:
+            self._next_pull_ms = now_ms + self._tuning.rumor_interval_ms
+            if self._targets:
+                self._outbox.send(self._rng.choice(self._targets), RumorPull())
+
+    def next_deadline_ms(self) -> int | None:
+        deadlines = [due[0][0] for due in (self._due, self._due_again) if due]
+        if self._pulls:
+            deadlines.append(self._next_pull_ms)
+        if self._pushes:
+            # Pushes are in the order of their deadlines.
+            deadlines.append(next(iter(self._pushes.values())).timer.deadline_ms)
+        return min(deadlines, default=None)
+
+    def check_invariants(self) -> None:
+        assert len(self._hot) <= self._tuning.rumors_hot_max
+        assert all(key == rumor.key for key, rumor in self._hot.items())
+        for address, peer in self._peers.items():
+            are_large = [push.is_large for push in self._pushes.values() if push.to == address]
+            assert peer.pushes == are_large.count(False) <= PUSHES_MAX
+            assert peer.large_pushes == are_large.count(True) <= LARGE_PUSHES_MAX
+        for rumor in self._hot.values():
+            is_moved = rumor.is_scheduled or rumor.waiting or self._pulls or self._is_kept(rumor)
+            assert is_moved, "a hot rumor that nothing will move again"
+
+    # -- policy
+
+    def _loses_interest(self, rumor: Rumor, *, was_news: bool) -> bool:
+        """True if a version is no longer hot after this contact.
+
+        Only this method distinguishes feedback from blind, and counter from coin.
+        """
+        if was_news and self._tuning.rumor_feedback:
+            rumor.useless_count = 0
+            return False
+        if self._mails:
+            return False  # it is sent until every peer has answered, or is silent
+        rumor.useless_count += 1
+        if self._tuning.rumor_coin:
+            return self._rng.randrange(self._tuning.rumor_k) == 0
+        return rumor.useless_count >= self._tuning.rumor_k
+
+    def _may_go_to(self, rumor: Rumor, address: Address) -> bool:
+        """True if ``address`` may lack a version. Uniform targets do not ask who knows it already."""
+        return address not in rumor.waiting and not (self._is_informed and address in rumor.knows)
+
+    # -- contacts
+
+    def _schedule(self, rumor: Rumor, due: deque[tuple[int, Rumor]], at_ms: int) -> None:
+        rumor.is_scheduled = True
+        due.append((at_ms, rumor))
+
+    def _take_turn(self, due: deque[tuple[int, Rumor]], now_ms: int) -> None:
+        _, rumor = due.popleft()
+        rumor.is_scheduled = False
+        if self._hot.get(rumor.key) is rumor:
+            self._contact(rumor, now_ms)
+
+    def _contact(self, rumor: Rumor, now_ms: int) -> None:
+        """Queue a version for some peers. It is no longer hot if no peer is left that may lack it.
+
+        While one is left, a further round follows. Otherwise peers that do not answer would keep the version
+        from others.
+        """
+        if self._tuning.rumor_direction is RumorDirection.PULL:
+            return  # it waits to be asked for
+        if not self._targets and not rumor.waiting:
+            del self._hot[rumor.key]  # there is nobody to send it to
+            return
+
+        def is_open(address: Address) -> bool:
+            return self._may_go_to(rumor, address) and not self._is_silent(address)
+
+        for address in self._choose(rumor, is_open):
+            self._enqueue(rumor, address)
+        rumor.is_own = False
+        # Few peers know a version that is hot here, so ``any`` looks at few of many targets.
+        if any(map(is_open, self._targets)):
+            self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
+        elif not rumor.waiting and not self._is_kept(rumor):
+            del self._hot[rumor.key]
+
+    def _choose(self, rumor: Rumor, is_open: Callable[[Address], bool]) -> list[Address]:
+        if self._mails:
+            return list(filter(is_open, self._targets))
+        tuning = self._tuning
+        chosen = choose_at_random(self._rng, self._targets, count=tuning.fanout, is_open=is_open)
+        if rumor.is_own and len(chosen) < tuning.own_fanout:
+            chosen += choose_at_random(
+                self._rng,
+                self._targets,
+                count=tuning.own_fanout - len(chosen),
+                is_open=lambda address: address not in chosen and is_open(address),
+            )
+        return chosen
+
+    def _enqueue(self, rumor: Rumor, address: Address) -> None:
+        rumor.waiting.add(address)
+        self._peers.setdefault(address, _Contact()).queue.append(rumor)
+
+    def _is_kept(self, rumor: Rumor) -> bool:
+        """True if it is mail for a peer that is silent: sent on its return, dropped when it is down."""
+        return self._mails and any(a not in rumor.knows and self._is_silent(a) for a in self._targets)
+
+    def _drop_if_nothing_moves(self, rumor: Rumor) -> None:
+        """Drop mail when the silent peers that it was kept for know it, or are down."""
+        if not (rumor.is_scheduled or rumor.waiting or self._is_kept(rumor)):
+            del self._hot[rumor.key]
+
+    def _is_silent(self, address: Address) -> bool:
+        peer = self._peers.get(address)
+        return peer is not None and peer.timeouts >= TIMEOUTS_MAX
+
+    def _flush_peer(self, address: Address, now_ms: int) -> None:
+        peer = self._peers.get(address)
+        if peer is None:
+            return
+        while peer.queue and peer.pushes < PUSHES_MAX:
+            self._push(address, peer, now_ms)
+        while peer.large_queue and peer.large_pushes < (
+            1 if address in self.serial_peers else LARGE_PUSHES_MAX
+        ):
+            self._push_large(address, peer, now_ms)
+
+    def _push(self, address: Address, peer: _Contact, now_ms: int) -> None:
+        """Send one batch of entries and offers, up to the limits.
+
+        An offer counts with the size of the entry that it offers, because the peer fetches that before it
+        answers.
+        """
+        entries: list[tuple[Rumor, Carried]] = []
+        offers: list[tuple[Rumor, Offer]] = []
+        size = count = 0
+        while peer.queue and size < self._tuning.batch_bytes_max and count < self._tuning.batch_rows_max:
+            rumor = peer.queue[0]
+            is_hot = self._hot.get(rumor.key) is rumor
+            item = self._load(rumor.key) if is_hot else None
+            if is_hot and item is None:
+                del self._hot[rumor.key]
+            if item is None or (address in rumor.knows and self._is_informed):
+                peer.queue.popleft()
+                self._skip(rumor, address, now_ms)
+                continue
+            if isinstance(item, Offer) and item.size >= CHUNK_BYTES:
+                self._queue_large(peer, peer.queue.popleft(), item)
+                continue
+            size += item.size if isinstance(item, Offer) else len(item.key) + len(item.data)
+            size += OVERTAKEN_BYTES * len(rumor.trail.overtaken)
+            if count and size > 2 * self._tuning.batch_bytes_max:
+                break  # a large one goes alone
+            peer.queue.popleft()
+            count += 1
+            if isinstance(item, Offer):
+                offers.append((rumor, item))
+            else:
+                entries.append((rumor, item))
+        if count:
+            peer.pushes += 1
+            self._send(address, entries, offers, now_ms, is_large=False)
+
+    def _queue_large(self, peer: _Contact, rumor: Rumor, offer: Offer) -> None:
+        """Queue an offer, and drop obsolete ones so that they do not pile up behind a slow transfer."""
+        if len(peer.large_queue) >= 2 * len(self._hot):
+            peer.large_queue = deque(
+                pair for pair in peer.large_queue if self._hot.get(pair[0].key) is pair[0]
+            )
+        peer.large_queue.append((rumor, offer))
+
+    def _push_large(self, address: Address, peer: _Contact, now_ms: int) -> None:
+        """Offer the next large entries, up to the size of a batch."""
+        offers: list[tuple[Rumor, Offer]] = []
+        size = 0
+        while peer.large_queue and size < self._tuning.batch_bytes_max:
+            rumor, offer = peer.large_queue.popleft()
+            if self._hot.get(rumor.key) is not rumor or (address in rumor.knows and self._is_informed):
+                self._skip(rumor, address, now_ms)
+            else:
+                offers.append((rumor, offer))
+                size += offer.size
+        if offers:
+            peer.large_pushes += 1
+            self._send(address, [], offers, now_ms, is_large=True)
+
+    def _send(
+        self,
+        address: Address,
+        entries: list[tuple[Rumor, Carried]],
+        offers: list[tuple[Rumor, Offer]],
+        now_ms: int,
+        *,
+        is_large: bool,
+    ) -> None:
+        sequence = self._next_sequence
+        self._next_sequence += 1
+        rumors = [rumor for rumor, _ in (*entries, *offers)]  # in the order of the answer
+        timer = PushTimer(address, self._tuning.rumor_timeout_ms, self._outbox.backlog)
+        timer.restart(now_ms)
+        self._pushes[sequence] = _Push(address, rumors, timer, {r.key: r for r, _ in offers}, is_large)
+        self.sent_count += len(rumors)
+        carried, offered = tuple(item for _, item in entries), tuple(item for _, item in offers)
+        overtaken = encode_overtaken(enumerate(rumor.trail.overtaken for rumor in rumors))
+        self._outbox.send(address, RumorPush(sequence, carried, offered, overtaken))
+
+    def _skip(self, rumor: Rumor, address: Address, now_ms: int) -> None:
+        """A version no longer waits for ``address``. If it is still hot, another round follows."""
+        rumor.waiting.discard(address)
+        if self._hot.get(rumor.key) is rumor and not rumor.is_scheduled:
+            self._schedule(rumor, self._due_again, now_ms + self._tuning.rumor_interval_ms)
+
+    def _end_push(self, sequence: int, push: _Push) -> None:
+        del self._pushes[sequence]
+        peer = self._peers.get(push.to)
+        if peer is not None and push.is_large:
+            peer.large_pushes -= 1
+        elif peer is not None:
+            peer.pushes -= 1
+
+    def _time_out(self, sequence: int, push: _Push, now_ms: int) -> None:
+        """Give a push up, unless it may still be queued or its entries are being fetched.
+
+        The offer of an overwritten version is usually not answered, because its transfer ends early.
+        """
+        is_current = all(self._hot.get(key) is rumor for key, rumor in push.offered.items())
+        if not (is_current and push.timer.extend(now_ms)):
+            self._give_back(sequence, push, now_ms)
+            return
+        self._pushes[sequence] = self._pushes.pop(sequence)
+        if not push.is_being_fetched:
+            self._peers[push.to].last_probe = self._next_sequence
+            self._outbox.send(push.to, RumorPush(self._next_sequence, (), ()))
+            self._next_sequence += 1
+
+    def _handle_probed(self, sender: Address, probe: int, now_ms: int) -> None:
+        """A probe was answered, so the unanswered pushes before it are lost."""
+        peer = self._peers.get(sender)
+        if peer is None or probe > peer.last_probe:
+            return
+        for sequence, push in list(self._pushes.items()):
+            if push.to == sender and sequence < probe and not push.is_being_fetched:
+                self._give_back(sequence, push, now_ms)
+        self._flush_peer(sender, now_ms)
+
+    def _give_back(self, sequence: int, push: _Push, now_ms: int) -> None:
+        """A push was not answered: treat it as if it had not been sent."""
+        self._end_push(sequence, push)
+        peer = self._peers.get(push.to)
+        if peer is not None:
+            peer.timeouts += 1
+            if peer.timeouts >= TIMEOUTS_MAX:
+                self._skip_queued(peer, push.to, now_ms)
+        for rumor in push.rumors:
+            self._skip(rumor, push.to, now_ms)
+
+    def _forget_peer(self, address: Address) -> None:
+        """A peer is no longer live: nothing waits for it."""
+        for sequence, push in [(s, p) for s, p in self._pushes.items() if p.to == address]:
+            self._give_back(sequence, push, 0)
+        self._skip_queued(self._peers.pop(address), address, 0)
+
+    def _skip_queued(self, peer: _Contact, address: Address, now_ms: int) -> None:
+        while peer.queue:
+            self._skip(peer.queue.popleft(), address, now_ms)
+        while peer.large_queue:
+            self._skip(peer.large_queue.popleft()[0], address, now_ms)
+
+
+def encode_overtaken(by_place: Iterable[tuple[int, tuple[Dot, ...]]]) -> tuple[Overtaken, ...]:
+    """The writes that the items of a push have overtaken, as they travel."""
+    return tuple(
+        Overtaken(place, encode_clock(NodeClock().with_dots(dots))) for place, dots in by_place if dots
+    )

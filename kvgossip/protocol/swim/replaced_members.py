@@ -1,0 +1,86 @@
+"""Finds members that can never return, because a new replica with the same name has replaced them.
+
+A container without a volume starts each time as a new replica, and so does a machine that was set up again.
+Its *earlier instance* would stay down until ``forget_after_ms``, and block the garbage collection of
+tombstones. A live member is the successor of one that is gone if both have the same name, and
+
+* the address of the one that is gone leads to it, whether or not it advertises that address; or
+* it has the same port, no other live member has that name and port, and it joined after the other one was
+  last heard. Names need not be unique, so two members that were seen to run side by side are not one machine.
+
+An earlier instance is forgotten once its successor has been live for ``REPLACED_PROBES`` probe intervals
+without a break. By the second rule only a node that knew it first-hand does so, because no other knows when
+it was last heard. The name must be the same, because two nodes may have exchanged their addresses, and then
+both return. If the member returns all the same, it refutes the claim, like any member that was forgotten.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from kvgossip.config import Tuning
+from kvgossip.model.ids import ReplicaId
+from kvgossip.model.member import Member
+from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
+
+REPLACED_PROBES = 30
+"""Half a minute by default: longer than an address leads to the wrong node while nodes restart."""
+
+
+class _Replacement(NamedTuple):
+    earlier: ReplicaId
+    successor: ReplicaId
+    is_first_hand: bool
+    """True if this node has the evidence to forget the earlier instance."""
+
+
+class ReplacedMembers:
+    """Since when each member that is gone has had a live successor."""
+
+    def __init__(self, table: MemberTable, tuning: Tuning) -> None:
+        self._table = table
+        self._wait_ms = REPLACED_PROBES * tuning.probe_interval_ms
+        self._since_ms: dict[ReplicaId, int] = {}
+
+    def find(self, now_ms: int) -> list[ReplicaId]:
+        """The members to forget now. To be called once in a probe interval."""
+        replaced = [found.earlier for found in self._replacements() if found.is_first_hand]
+        self._since_ms = {replica: self._since_ms.get(replica, now_ms) for replica in replaced}
+        return [replica for replica, since_ms in self._since_ms.items() if now_ms >= since_ms + self._wait_ms]
+
+    def successors(self) -> dict[ReplicaId, ReplicaId]:
+        """For each earlier instance, the live member that has replaced it."""
+        return {found.earlier: found.successor for found in self._replacements()}
+
+    def _replacements(self) -> Iterator[_Replacement]:
+        table = self._table
+        if table.present_count > len(table.peers):
+            return
+        live = {table.me.name: [table.me]}
+        for peer in table.live():
+            live.setdefault(peer.member.name, []).append(peer.member)
+        for peer in table.known():
+            if peer.member.name in live and not peer.standing.is_present:
+                found = self._replacement_of(peer, live[peer.member.name])
+                if found is not None:
+                    yield found
+
+    def _replacement_of(self, gone: TrackedMember, namesakes: list[Member]) -> _Replacement | None:
+        earlier = gone.member
+        for member in namesakes:
+            if member.peer in (earlier.peer, gone.leads_to):
+                return _Replacement(earlier.replica, member.replica, is_first_hand=True)
+        candidates = [member for member in namesakes if _port(member) == _port(earlier)]
+        if len(candidates) != 1 or not self._came_after(candidates[0], gone):
+            return None
+        return _Replacement(earlier.replica, candidates[0].replica, is_first_hand=not gone.is_hearsay)
+
+    def _came_after(self, member: Member, gone: TrackedMember) -> bool:
+        """True if ``member`` joined during this start, and ``gone`` has not been heard since."""
+        if member is self._table.me:
+            return gone.is_hearsay
+        joined_ms = self._table.peers[member.replica].joined_ms
+        return joined_ms is not None and (gone.heard_ms is None or gone.heard_ms < joined_ms)
+
+
+def _port(member: Member) -> str:
+    return member.peer.rpartition(":")[2]

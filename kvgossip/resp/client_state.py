@@ -1,0 +1,178 @@
+"""What commands work with: the state of one client, and what all clients of a port share."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from time import monotonic
+from types import GeneratorType
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar, cast
+
+from kvgossip.resp.replies import CommandError, Reply, shown
+from kvgossip.service.access import UNRESTRICTED
+from kvgossip.service.caller import Caller
+from kvgossip.service.keyspace.generic import State
+from kvgossip.service.keyspace.keyspace import Keyspace, Steps
+from kvgossip.service.service import Service
+
+Handler: TypeAlias = "Callable[..., Reply | Steps[Reply] | Coroutine[None, None, Reply]]"
+H = TypeVar("H", bound=Handler)
+NAME_BYTES = 1_024
+
+
+class Mode(Enum):
+    """How a command runs."""
+
+    PLAIN = "fast"
+    """It uses no data, so it works on a node that is not ready."""
+    READ = "readonly"
+    WRITE = "write"
+    """It runs in a transaction."""
+    WAIT = "blocking"
+    """It is a coroutine, which starts once the earlier writes are durable."""
+
+
+class Command(NamedTuple):
+    name: str
+    handler: Handler
+    """Gets the client, and the arguments after the name."""
+    arity: int
+    """The number of words, the name included; if it is negative, the least number."""
+    mode: Mode
+    keys: tuple[int, int, int]
+    """The positions of the first and the last key, and the step between keys."""
+
+    def keys_in(self, words: Sequence[bytes]) -> Sequence[bytes]:
+        first, last, step = self.keys
+        return words[first : last + 1 or None : step] if first else ()
+
+
+class Commands(dict[bytes, Command]):
+    """A table of commands by their names in lower case."""
+
+    def add(
+        self, name: str, arity: int, mode: Mode, keys: tuple[int, int, int] | None = None
+    ) -> Callable[[H], H]:
+        """A decorator. By default, a command that uses data has one key, which is its first argument."""
+        one_key = (1, 1, 1) if mode in (Mode.READ, Mode.WRITE) else NO_KEYS
+
+        def register(handler: H) -> H:
+            self[name.encode()] = Command(name, handler, arity, mode, keys or one_key)
+            return handler
+
+        return register
+
+
+NO_KEYS = (0, 0, 0)
+ALL_KEYS = (1, -1, 1)
+
+
+def as_steps(result: "Reply | Steps[Reply] | Coroutine[None, None, Reply]") -> Steps[Reply]:
+    """The result of a handler that does not wait, as a generator."""
+    return result if isinstance(result, GeneratorType) else _finished(cast("Reply", result))
+
+
+def _finished(reply: Reply) -> Steps[Reply]:
+    yield from ()
+    return reply
+
+
+def unknown_subcommand(command: str, subcommand: bytes) -> CommandError:
+    return CommandError(
+        f"ERR unknown subcommand '{shown(subcommand)}' of {command.upper()}, or wrong number of arguments"
+    )
+
+
+def wrong_arity(name: str) -> CommandError:
+    return CommandError(f"ERR wrong number of arguments for '{name}' command")
+
+
+class Output(Protocol):
+    """The connection of a client."""
+
+    async def push(self, data: bytes) -> None:
+        """Send messages between two replies, and wait while the client does not read."""
+
+    def end(self, error: str = "") -> None:
+        """Close the connection, after the replies that are ready and this error."""
+
+
+@dataclass(slots=True)
+class Port:
+    service: Service
+    commands: Commands
+    subscribers_max: int
+    zone: bytes
+    """The setting ``availability-zone``, by which some clients choose a nearby server."""
+    clients: dict["Client", None] = field(default_factory=dict)
+    subscriber_count: int = 0
+    notified: bytes = b"AKE"
+    """The setting ``notify-keyspace-events``."""
+    last_id: int = 0
+    expired_count: int = 0
+    """Keys that a command has deleted by giving them an expiry time in the past."""
+
+
+@dataclass(slots=True)
+class Queue:
+    """The commands between MULTI and EXEC."""
+
+    commands: list[tuple[Command, list[bytes]]] = field(default_factory=list)
+    words: int = 0
+    size: int = 0
+    has_failed: bool = False
+
+
+class Client:
+    def __init__(self, port: Port, output: Output, address: tuple[str, int], local: tuple[str, int]) -> None:
+        port.last_id += 1
+        self.port = port
+        self.node = port.service.node
+        self.output = output
+        self.id = port.last_id
+        self.address = address
+        self.local_address = local
+        self.connected_s = self.active_s = monotonic()
+        self.is_gone = False
+        self.has_hung_up = False
+        """True once the client has closed its side. It may still read, but it is not kept waiting long."""
+        self.keyspace = Keyspace(Caller(self.node, is_gone=lambda: self.is_gone or self.has_hung_up))
+        self.is_anonymous = self.node.guard is not None
+        """True until a client that needs an account has authenticated."""
+        self.protocol = 2
+        self.labels: dict[str, bytes] = {}
+        """The ``name``, ``lib-name`` and ``lib-ver`` that the client has given itself."""
+        self.last_command = "NULL"
+        self.is_silent = False
+        self.skipped_replies = 0
+        self.is_quitting = False
+        self.queue: Queue | None = None
+        self.watched: dict[bytes, State] = {}
+        self.channels: dict[bytes, None] = {}
+        self.patterns: dict[bytes, Callable[[bytes], object]] = {}
+        self.notifier: asyncio.Task[None] | None = None
+
+    @property
+    def subscription_count(self) -> int:
+        return len(self.channels) + len(self.patterns)
+
+    @property
+    def held_bytes(self) -> int:
+        """About the memory of the queued commands, the watched keys and the subscriptions."""
+        names = len(self.watched) + len(self.channels) + len(self.patterns)
+        return names * NAME_BYTES + (0 if self.queue is None else self.queue.size)
+
+    def stop_notifier(self) -> None:
+        if self.notifier is not None:
+            self.notifier.cancel()
+            self.notifier = None
+            self.port.subscriber_count -= 1
+
+    def reset(self) -> None:
+        """Return to the state of a new connection, and release all that the client holds."""
+        self.stop_notifier()
+        self.port.service.access.release(self.keyspace.caller.permit)
+        self.keyspace.caller.permit, self.is_anonymous = UNRESTRICTED, self.node.guard is not None
+        self.protocol, self.is_silent, self.skipped_replies, self.queue = 2, False, 0, None
+        self.watched, self.channels, self.patterns = {}, {}, {}
+        self.labels.pop("name", None)

@@ -1,0 +1,118 @@
+"""Gives the space of deleted and overwritten values back to the disk: when that is worth it, or when asked.
+
+The store decides what is worth it (``store/rocks/compaction_policy.py``). A compaction runs on a thread, and one at a
+time. An operator who asks while one runs gets another one after it, because the first may have begun before
+the latest deletes. Each has a number, so that whoever asked can wait for the right one.
+
+After a failure the next one that nobody asked for waits a minute, and twice as long after each further one.
+A damaged file makes all of them fail, and each time the database must be opened again.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from kvgossip.config import Tuning
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.clock import shared_pause_s
+from kvgossip.store.interface import Store
+from kvgossip.store.rocks.store import RocksStore
+
+ASK_PAUSE_S = 2.0
+RETRY_S = 60.0
+RETRY_S_MAX = 24 * 3_600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Compaction:
+    """One that has ended. ``error``: why it failed."""
+
+    number: int
+    duration_s: float
+    freed_bytes: int = 0
+    disk_bytes: int = 0
+    """What the data takes on the disk now."""
+    error: str | None = None
+
+
+class Compactor:
+    """Compacts one store. One in memory has nothing to free."""
+
+    def __init__(self, store: Store, log: Callable[[Event], None], tuning: Tuning) -> None:
+        self._store = store if isinstance(store, RocksStore) else None
+        self._log = log
+        self._quiet_s = tuning.compaction_quiet_ms / 1_000
+        self._asked = asyncio.Event()
+        self._begun_count = 0
+        self._ended_count = 0
+        self._freed_bytes = 0
+        self._retry_s = RETRY_S
+        self._next_s = 0.0
+        """When the next one may begin that nobody asked for."""
+        self.is_running = False
+        self.last: Compaction | None = None
+
+    @property
+    def garbage_bytes(self) -> int:
+        """About how many bytes a compaction would free."""
+        return 0 if self._store is None else self._store.garbage_bytes
+
+    def counters(self) -> dict[str, int]:
+        """Totals since the start."""
+        return {"compactions": self._ended_count, "compaction_freed_bytes": self._freed_bytes}
+
+    def ask(self) -> int:
+        """Begin a compaction as soon as none runs. Returns its number."""
+        self._asked.set()
+        return self._begun_count + 1
+
+    async def run(self) -> None:
+        """Compact whenever that is due, as long as the node runs."""
+        while True:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._asked.wait(), shared_pause_s(ASK_PAUSE_S))
+            began_s = time.monotonic()
+            try:
+                if self._asked.is_set() or self._is_due(began_s):
+                    await self._compact(began_s)
+            except Exception as error:  # also one of the library: this task lives as long as the node
+                self._handle_failed(began_s, str(error) or repr(error))
+
+    def _is_due(self, now_s: float) -> bool:
+        return (
+            self._store is not None
+            and now_s >= self._next_s
+            and self._store.needs_compaction(quiet_s=self._quiet_s)
+        )
+
+    async def _compact(self, began_s: float) -> None:
+        self._asked.clear()
+        self._begun_count += 1
+        self.is_running = True
+        freed_bytes = disk_bytes = 0
+        try:
+            if self._store is not None:
+                freed_bytes, disk_bytes = await asyncio.to_thread(self._store.compact)
+        finally:
+            self.is_running = False
+        duration_s = time.monotonic() - began_s
+        self.last = Compaction(self._begun_count, duration_s, freed_bytes, disk_bytes)
+        self._ended_count += 1
+        self._freed_bytes += freed_bytes
+        self._retry_s = RETRY_S
+        duration_ms = round(duration_s * 1_000)
+        self._log(
+            Event(
+                "compacted",
+                {"freed_bytes": freed_bytes, "disk_bytes": disk_bytes, "duration_ms": duration_ms},
+            )
+        )
+
+    def _handle_failed(self, began_s: float, reason: str) -> None:
+        now_s = time.monotonic()
+        self.last = Compaction(self._begun_count, now_s - began_s, error=reason)
+        self._next_s = now_s + self._retry_s
+        self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
+        self._log(Event("compaction-failed", {"reason": reason}))

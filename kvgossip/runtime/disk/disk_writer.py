@@ -1,0 +1,70 @@
+"""The one thread that writes to the store, so that no disk ever blocks the event loop.
+
+The replica has at most one batch in flight, so this is a thread with a mailbox, not a pool.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from queue import SimpleQueue
+from threading import Thread
+from time import monotonic
+
+from kvgossip.errors import OutcomeUnknownError, StoreError
+from kvgossip.runtime.telemetry.histogram import Histogram
+from kvgossip.store.interface import Batch, Store
+
+
+class StoreWriter:
+    """Performs ``store.write`` for each batch and calls ``report`` on the event loop when it has ended."""
+
+    def __init__(
+        self, store: Store, report: Callable[[Batch, StoreError | None], None], durations_s: Histogram
+    ) -> None:
+        """``durations_s`` gets the time that each write took, failed ones included."""
+        self._store = store
+        self._durations_s = durations_s
+        self._report = report
+        self._loop = asyncio.get_running_loop()
+        self._mailbox: SimpleQueue[Batch | None] = SimpleQueue()
+        self._thread = Thread(target=self._run, name="store-writer", daemon=True)
+        self._thread.start()
+
+    def submit(self, batch: Batch) -> None:
+        self._mailbox.put(batch)
+
+    async def stop(self, timeout_s: float) -> bool:
+        """Stop after the last batch, and close the store. False if the disk is not done after ``timeout_s``.
+
+        The store is closed once the loop has handled the report of the last batch, which still reads it.
+        """
+        deadline_s = monotonic() + timeout_s
+        self._mailbox.put(None)
+        if not await _has_ended(self._thread, deadline_s):
+            return False
+        closing = Thread(target=self._store.close, name="store-closing", daemon=True)
+        closing.start()
+        return await _has_ended(closing, deadline_s)
+
+    def _run(self) -> None:
+        while (batch := self._mailbox.get()) is not None:
+            started_s = monotonic()
+            error = self._write(batch)
+            self._durations_s.observe(monotonic() - started_s)
+            with suppress(RuntimeError):  # the loop is closed: nobody waits for the answer
+                self._loop.call_soon_threadsafe(self._report, batch, error)
+
+    def _write(self, batch: Batch) -> StoreError | None:
+        try:
+            self._store.write(batch)
+        except StoreError as error:
+            return error
+        except Exception as error:  # a bug of the store: nobody knows what is on the disk
+            return OutcomeUnknownError(f"the store failed unexpectedly: {error!r}")
+        return None
+
+
+async def _has_ended(thread: Thread, deadline_s: float) -> bool:
+    """Wait until ``thread`` ends. False if it still runs at ``deadline_s``."""
+    await asyncio.to_thread(thread.join, max(deadline_s - monotonic(), 0.0))
+    return not thread.is_alive()

@@ -1,0 +1,246 @@
+"""What a node opens when it starts. Whatever fails is an error of one line that says what to do."""
+
+import socket
+from collections.abc import Sequence
+from random import Random
+from shlex import quote
+
+from kvgossip.errors import EncodingError, StoreError, why_not_bound
+from kvgossip.model.cluster_identity import ClusterRecord
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.ids import Address, StartNumber
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.identity import NodeProfile
+from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.replica import Replica
+from kvgossip.runtime.addresses.endpoint import Endpoint
+from kvgossip.runtime.addresses.peer_listen import ONLY_HERE
+from kvgossip.runtime.clock import read_now
+from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
+from kvgossip.runtime.settings import DEFAULT_CLUSTER, Settings, SettingsError
+from kvgossip.runtime.telemetry.log import Log
+from kvgossip.runtime.telemetry.trace import ReadableTrace
+from kvgossip.runtime.transport.websocket import bind
+from kvgossip.security.auth.accounts_file import AccountsError
+from kvgossip.security.auth.authenticator import Guard, ReportEvent
+from kvgossip.security.tls.certificate import CertificateError, CertificateFiles
+from kvgossip.security.tls.contexts import PortTls, RenewableTls
+from kvgossip.security.tls.self_signed import make_certificate
+from kvgossip.store.memory import MemoryStore
+from kvgossip.store.rocks.store import RocksStore
+
+
+def listen_for_peers(settings: Settings) -> socket.socket:
+    """Raises ``SettingsError``."""
+    place = settings.peer_place
+    try:
+        return bind(Endpoint.parse(place))
+    except OSError as error:
+        raise SettingsError(f"peer-listen {place} cannot be used: {why_not_bound(error)}") from None
+
+
+def open_guard(settings: Settings, report: ReportEvent) -> Guard | None:
+    """None if everybody may do everything. Raises ``SettingsError``."""
+    try:
+        return None if settings.accounts is None else Guard(settings.accounts, report)
+    except AccountsError as error:
+        raise SettingsError(str(error)) from None
+
+
+def open_tls(settings: Settings, report: ReportEvent) -> tuple[RenewableTls | None, PortTls | None]:
+    """The TLS of the port for clients and of the one for other nodes; None for a port without it.
+
+    A secret is enough for the port for nodes: then the node makes its certificate itself. Without a secret
+    nothing would prove whose certificate that is. Raises ``SettingsError`` if a certificate cannot be used.
+    """
+    cert, key = settings.tls_cert, settings.tls_key
+    for_clients = None if cert is None else CertificateFiles(cert, key)
+    for_nodes = None if cert is None else CertificateFiles(cert, key, settings.tls_ca)
+    if settings.peer_tls_cert is not None:
+        for_nodes = CertificateFiles(
+            settings.peer_tls_cert,
+            settings.peer_tls_key,
+            settings.tls_ca,
+            cert_setting="peer-tls-cert",
+            key_setting="peer-tls-key",
+        )
+
+    def tls_of(port: str, files: CertificateFiles | None) -> RenewableTls | None:
+        if files is None:
+            return None
+        return RenewableTls(port, files, is_required=settings.tls != "allow", report=report)
+
+    try:
+        if for_nodes is None and settings.secret_file is not None:
+            return None, PortTls(make_certificate(), is_required=False)
+        return tls_of("clients", for_clients), tls_of("nodes", for_nodes)
+    except CertificateError as error:
+        raise SettingsError(str(error)) from None
+
+
+def warn_without_secret(settings: Settings, bound: Endpoint, log: Log) -> None:
+    """Say who can join this node's cluster, if it has no secret. ``bound`` is the port for other nodes."""
+    if settings.secret_file is not None:
+        return
+    if bound.is_loopback:
+        reason = "any program on this host can join the cluster: set --secret-file to prevent that"
+    elif settings.shuns_internet:
+        reason = (
+            f"any host on a private network that can reach port {bound.port} can join the cluster (internet"
+            " addresses are rejected): give all nodes the same --secret-file to prevent that"
+        )
+    else:
+        reason = f"anyone who can reach {bound} can join the cluster: give all nodes the same --secret-file"
+    log.write(Event("secret-is-default", {"reason": reason}))
+
+
+def warn_if_open(settings: Settings, bound: Endpoint | None, log: Log) -> None:
+    """Say loudly that other machines may do everything, if that is so."""
+    if settings.accounts is None and settings.redis_listen is not None:
+        redis = Endpoint.parse(settings.redis_listen)
+        if not redis.is_loopback:
+            reason = (
+                f"anyone who can reach {redis} can read, write and delete all data: set --accounts, or"
+                " --redis-listen on 127.0.0.1"
+            )
+            log.write(Event("port-is-open", {"reason": reason}))
+    place = bound or Endpoint.parse(settings.listen)
+    if settings.accounts is None and not place.is_loopback:
+        reason = (
+            f"anyone who can reach {place} can read, write and delete all data, and stop this node: set"
+            " --accounts, or --listen on 127.0.0.1"
+        )
+        log.write(Event("port-is-open", {"reason": reason}))
+
+
+def warn_if_moved(settings: Settings, replica: Replica, log: Log) -> None:
+    """Say what to do if the data directory is a copy. It need not be: each new container is another place."""
+    if replica.may_be_copy:
+        place = quote(str(settings.data_dir))
+        reason = (
+            f"{place} was last used at another address or on another host, and belongs to cluster"
+            f" {replica.status().cluster}: if it is a test copy, stop this node and run kvgossip rename"
+            f" NEW-NAME --data-dir {place}"
+        )
+        log.write(Event("directory-moved", {"reason": reason}))
+
+
+def open_trace(settings: Settings) -> ReadableTrace | None:
+    """None if none is wanted. Raises ``SettingsError``."""
+    path = settings.trace
+    try:
+        return ReadableTrace(path) if path is not None else None
+    except OSError as error:
+        raise SettingsError(f"trace {path} cannot be written: {error.strerror}") from None
+
+
+def open_store(
+    settings: Settings, secrets: Sequence[bytes], log: Log
+) -> tuple[MemoryStore | RocksStore, ClusterSecret]:
+    """The store in the data directory, or one in memory, and what its cluster shares.
+
+    Blocks as long as the disk takes. Raises ``StoreError``, also if the directory belongs to another cluster.
+    """
+    secret = ClusterSecret.derive(settings.cluster or DEFAULT_CLUSTER, *secrets)
+
+    def find_digest_seed(opened: RocksStore) -> int:
+        nonlocal secret
+        record = _find_cluster(opened, settings)
+        if record is None:
+            return secret.digest_seed
+        secret = ClusterSecret.derive(record.name, *secrets)
+        return record.identity.digest_seed
+
+    if settings.data_dir is None:
+        log.name_cluster(secret.cluster)
+        reason = (
+            "without --data-dir, data is kept in memory only: after a restart, the node is an empty, new"
+            " replica"
+        )
+        log.write(Event("data-not-kept", {"reason": reason}))
+        return MemoryStore(secret.digest_seed), secret
+    cache_bytes = choose_sizes(settings.tuning, read_memory_limit()).block_cache_bytes
+    store = RocksStore(settings.data_dir, find_digest_seed, cache_bytes=cache_bytes)
+    log.name_cluster(secret.cluster)
+    if store.lost_log is not None:
+        log.write(Event("log-lost", {"reason": f"{store.lost_log}; this node now writes under a new ID"}))
+    return store, secret
+
+
+def make_replica(
+    settings: Settings,
+    store: MemoryStore | RocksStore,
+    secret: ClusterSecret,
+    *,
+    peer: Address,
+    api: Address,
+    seeds: tuple[Address, ...],
+    rng: Random,
+) -> Replica:
+    """The replica of this start, which is known at ``peer`` and ``api``.
+
+    Raises ``SettingsError`` if its record is beyond the bounds: peers would refuse it.
+    """
+    profile = NodeProfile(
+        name=settings.node,
+        peer=peer,
+        api=api,
+        seeds=tuple(seed for seed in seeds if seed != peer),
+        tuning=settings.tuning,
+        zone=settings.zone,
+        tags=settings.tags,
+        place=_place(settings, peer),
+        announces_visible=settings.trace is not None,
+        announces_arrivals=settings.allow_faults,
+        serves_incomplete=settings.serve_incomplete,
+        wait_for_seeds_ms=round(1_000 * (settings.wait_for_seeds or 0)) if settings.seeds else 0,
+    )
+    replica = Replica(
+        profile,
+        store=store,
+        secret=secret,
+        rng=rng,
+        start_number=StartNumber(rng.getrandbits(64) or 1),
+        now=read_now(),
+        lost_rows=isinstance(store, RocksStore) and store.lost_log is not None,
+    )
+    try:
+        replica.members(read_now())[0].member.check()
+    except EncodingError as error:
+        raise SettingsError(f"{error}: shorten the tags, the zone, the name or the addresses") from None
+    return replica
+
+
+def _find_cluster(store: RocksStore, settings: Settings) -> ClusterRecord | None:
+    """The cluster to which the directory belongs; None if it is new.
+
+    Raises ``StoreError`` if the settings name another one.
+    """
+    kept = store.get_meta(META_CLUSTER)
+    if kept is None:
+        return None
+    path, name = settings.data_dir, settings.cluster
+    try:
+        record = ClusterRecord.decode(kept)
+    except EncodingError as error:
+        raise StoreError(f"{path}: {error}") from None
+    if name is not None and name != record.name:
+        raise StoreError(
+            f"{path} has the data of cluster {record.name!r}, but this node is configured for {name!r}:"
+            " correct --cluster or --data-dir; if the cluster was renamed, run kvgossip rename"
+            f" {quote(name)} --data-dir {quote(str(path))}"
+        )
+    return record
+
+
+def _place(settings: Settings, peer: Address) -> str:
+    """The place of the data directory. A copy of it has another address, machine or inode.
+
+    An address that the node chooses itself may be another one at each start, so it does not count.
+    """
+    data_dir = settings.data_dir
+    if settings.guesses_peer_host:
+        named = Endpoint.parse(peer)._replace(host=socket.gethostname()).address
+        peer = named if settings.peer_listen else Address(ONLY_HERE)
+    inode = 0 if data_dir is None else data_dir.stat().st_ino
+    return f"{peer} {socket.gethostname()} {inode}"

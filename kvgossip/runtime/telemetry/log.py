@@ -1,0 +1,262 @@
+"""Log lines on stderr: one for each change of state. JSON for machines, and text if stderr is a terminal.
+
+A thread writes them, because whoever reads our stderr may stop reading, and a node must go on all the same.
+The lines that wait are bounded, and so are the lines of one event (a burst of ``BURST``, then one a second),
+so that a hostile peer cannot fill a disk; what was left out is counted in the next line.
+"""
+
+import json
+import logging
+import sys
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from enum import Enum
+from queue import Full, Queue
+from threading import Thread
+from time import monotonic
+from typing import TextIO
+
+from kvgossip.node.interface.effects import Event
+
+LINES_WAITING_MAX = 1_000
+BURST = 200
+CLOSE_TIMEOUT_S = 1.0
+
+
+class Level(Enum):
+    INFO = "info"
+    WARNING = "warning"
+    ERROR = "error"
+
+
+_EVENTS = {
+    Level.ERROR: (
+        "certificate-ended",
+        "cluster-not-joined",
+        "commit-failed",
+        "copy-found",
+        "disk-full",
+        "internal-error",
+        "log-lost",
+        "loop-stalled",
+        "member-hook-failed",
+        "row-corrupt",
+        "secret-differs",
+        "stop-hung",
+        "tree-mended",
+    ),
+    Level.WARNING: (
+        "accounts-refused",
+        "backup-failed",
+        "certificate-ends",
+        "certificate-refused",
+        "clock-wrong",
+        "cluster-differs",
+        "clusters-joined",
+        "compaction-failed",
+        "copy-incomplete",
+        "counter-grown",
+        "data-not-kept",
+        "entry-refused",
+        "frame-refused",
+        "guesses-slowed",
+        "invitation-refused",
+        "loopback-advertised",
+        "member-down",
+        "member-record-garbled",
+        "members-refused",
+        "peer-refused",
+        "peer-unreachable",
+        "peer-was-copy",
+        "peer-without-tls",
+        "nx-write-lost",
+        "port-is-open",
+        "read-failed",
+        "release-refused",
+        "secret-is-default",
+        "seed-unresolved",
+        "seeds-silent",
+        "transfer-failed",
+        "write-unrecorded",
+        "writer-renewed",
+    ),
+    Level.INFO: (
+        "accounts-changed",
+        "backup-taken",
+        "catching-up",
+        "caught-up",
+        "certificate-renewed",
+        "clock-right",
+        "collection-deleted",
+        "commits-again",
+        "compacted",
+        "directory-moved",
+        "invitation-made",
+        "invitation-used",
+        "keys-reverted",
+        "keys-rewound",
+        "loop-resumed",
+        "member-alive",
+        "member-changed",
+        "member-forgotten",
+        "member-joined",
+        "member-left",
+        "member-restarted",
+        "member-suspect",
+        "node-left",
+        "node-restarts",
+        "node-started",
+        "node-stopped",
+        "operator-acted",
+        "peer-absent",
+        "peer-is-self",
+        "peer-reached",
+        "prefix-deleted",
+        "keys-flushed",
+        "secrets-listed",
+        "seed-resolved",
+        "waiting-for-seeds",
+    ),
+}
+"""Every event by what its reader must do: an error needs a person now, a warning should be looked at, and the
+rest is the course of things. A test finds events that are missing here."""
+_LEVELS = {name: level for level, names in _EVENTS.items() for name in names}
+
+
+def level_of(event_name: str) -> Level:
+    return _LEVELS.get(event_name, Level.INFO)
+
+
+@dataclass(slots=True)
+class _Allowance:
+    """How many lines of one event may still be written, and how many were not."""
+
+    lines: float
+    counted_s: float
+    left_out: int = 0
+
+
+class Log:
+    """Writes events as lines on ``stream``, without ever blocking."""
+
+    def __init__(self, *, node: str, cluster: str | None, stream: TextIO | None = None) -> None:
+        """``cluster`` may be None until ``name_cluster`` is called."""
+        self._stream = stream or sys.stderr
+        self._is_text = self._stream.isatty()
+        self._who = {"node": node}
+        if cluster is not None:
+            self.name_cluster(cluster)
+        self._allowances: dict[str, _Allowance] = {}
+        self._lines: Queue[tuple[Level, str] | None] = Queue(LINES_WAITING_MAX)
+        self._thread = Thread(target=self._run, name="log", daemon=True)
+        self._thread.start()
+
+    def name_cluster(self, cluster: str) -> None:
+        """Name the cluster in each line from now on."""
+        self._who = {**self._who, "cluster": cluster}
+
+    def write(self, event: Event, level: Level | None = None) -> None:
+        """Queue the line of an event. Never blocks."""
+        left_out = self._admit(event.name)
+        if left_out is None:
+            return
+        fields: dict[str, str | int] = {**event.fields, "left_out": left_out} if left_out else event.fields
+        level = level or self._level(event.name, event.fields)
+        now = datetime.now(UTC)
+        line = (
+            self._text(now, level, event.name, fields)
+            if self._is_text
+            else self._json(now, level, event, fields)
+        )
+        try:
+            self._lines.put_nowait((level, line))
+        except Full:
+            self._allowances[event.name].left_out += left_out + 1
+
+    def close(self) -> None:
+        """Write what waits, for ``CLOSE_TIMEOUT_S`` at most."""
+        try:
+            self._lines.put_nowait(None)
+        except Full:
+            return  # nobody reads
+        self._thread.join(CLOSE_TIMEOUT_S)
+
+    def _admit(self, name: str) -> int | None:
+        """How many lines of this event were left out before this one; None to leave it out, too."""
+        now_s = monotonic()
+        allowance = self._allowances.setdefault(name, _Allowance(BURST, now_s))
+        allowance.lines = min(BURST, allowance.lines + now_s - allowance.counted_s)
+        allowance.counted_s = now_s
+        if allowance.lines < 1:
+            allowance.left_out += 1
+            return None
+        allowance.lines -= 1
+        left_out, allowance.left_out = allowance.left_out, 0
+        return left_out
+
+    def _json(self, now: datetime, level: Level, event: Event, fields: dict[str, str | int]) -> str:
+        ts = now.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        head = {"ts": ts, "level": level.value, "event": event.name, **self._who}
+        return json.dumps({**head, **{name: fields[name] for name in fields if name not in head}})
+
+    def _text(self, now: datetime, level: Level, name: str, fields: dict[str, str | int]) -> str:
+        ts = now.astimezone().strftime("%H:%M:%S.%f")[:-3]
+        shown = " ".join(
+            f"{field}={_printable(value)}"
+            for field, value in fields.items()
+            if (field, value) != ("account", "")  # a node without accounts
+        )
+        return f"{ts} {level.value:7} {name} {shown}".rstrip()
+
+    def _level(self, name: str, fields: dict[str, str | int]) -> Level:
+        """The level of an event whose writer has given none."""
+        return Level.WARNING if name == "node-left" and fields.get("unshared") else level_of(name)
+
+    def _emit(self, level: Level, line: str) -> None:
+        """Deliver one line. Called on the log's thread, so it may block."""
+        self._stream.write(line + "\n")
+        self._stream.flush()
+
+    def _run(self) -> None:
+        while (queued := self._lines.get()) is not None:
+            try:
+                self._emit(*queued)
+            except (OSError, ValueError):  # stderr is closed: nobody reads
+                return
+
+
+class LogHandler(logging.Handler):
+    """Brings what libraries say through ``logging`` into the same lines."""
+
+    def __init__(self, log: Log) -> None:
+        super().__init__(logging.WARNING)
+        self._log = log
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if _is_write_after_reset(record):
+            return
+        fields: dict[str, str | int] = {"logger": record.name, "message": record.getMessage()}
+        if record.exc_info:
+            fields["trace"] = logging.Formatter().formatException(record.exc_info)
+        level = Level.ERROR if record.levelno >= logging.ERROR else Level.WARNING
+        self._log.write(Event("library", fields), level)
+
+
+def _is_write_after_reset(record: logging.LogRecord) -> bool:
+    """True if uvloop reports that TLS has flushed its output to a connection that was just lost.
+
+    Its TLS layer learns of the loss one iteration of the loop later, and calls a write in between a fatal
+    error. The connection is closed as usual, so there is nothing for an operator to do.
+    """
+    error = record.exc_info[1] if record.exc_info else None
+    return (
+        isinstance(error, RuntimeError)
+        and str(error).endswith("the handler is closed")
+        and record.getMessage().startswith("Fatal error on SSL protocol")
+    )
+
+
+def _printable(value: str | int) -> str:
+    """On one line, and without what moves a terminal's cursor."""
+    text = str(value)
+    return text if text.isprintable() else repr(text)

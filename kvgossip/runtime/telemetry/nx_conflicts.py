@@ -1,0 +1,72 @@
+"""Counts the create-if-absent writes of this node that lost against those of another node.
+
+Redis users build locks on ``SET NX``, which succeeds on two nodes at once here. A last-write-wins value does
+not record what its writer had seen, so such a value is stored with ``NX_CONTENT_TYPE``. If one of another
+node replaces a live one of this node, the other node had not seen it. A field of a map needs no such mark,
+because its concurrent writes are siblings.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import stamp_ms
+from kvgossip.model.crdt.counter import CountedEntry, latest_sibling
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
+from kvgossip.model.ids import Key
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.write_path.staged_row import StagedRow
+from kvgossip.store.interface import RowChange
+
+NX_CONTENT_TYPE = f"{DEFAULT_CONTENT_TYPE}; nx=1"
+TRACKED_MAX = 32_768
+"""Only this many of the latest writes are tracked."""
+_REASON = (
+    "two nodes accepted an NX write of this key, and both clients were told that it succeeded: SET NX is not"
+    " a lock; further cases are only counted"
+)
+
+
+class NxConflicts:
+    def __init__(self, log: Callable[[Event], None]) -> None:
+        self.lost_count = 0
+        self._log = log
+        self._tracked: OrderedDict[Key, tuple[Dot, int]] = OrderedDict()
+        """The write, and when its value expires."""
+
+    def track(self, key: Key, dot: Dot, expires_ms: int) -> None:
+        """Call this when the write is durable."""
+        self._tracked[key] = dot, expires_ms
+        if len(self._tracked) > TRACKED_MAX:
+            self._tracked.popitem(last=False)
+
+    def handle_committed(self, changes: Iterable[RowChange]) -> None:
+        for row in changes if self._tracked else ():
+            if row.key in self._tracked and isinstance(row, StagedRow):
+                self._examine(row.key, row.entry)
+
+    def _examine(self, key: Key, entry: Entry | None) -> None:
+        dot, expires_ms = self._tracked[key]
+        entry = entry.plain if isinstance(entry, CountedEntry) else entry
+        has_lost = False
+        if isinstance(entry, KvEntry):
+            if entry.dot == dot and entry.value is not None:
+                self._tracked[key] = dot, entry.value.expires_ms
+                return
+            is_nx = entry.value is not None and entry.value.content_type == NX_CONTENT_TYPE
+            has_lost = (
+                is_nx and entry.dot.writer != dot.writer and not 0 < expires_ms <= stamp_ms(entry.stamp)
+            )
+        elif isinstance(entry, MvEntry) and any(sibling.dot == dot for sibling in entry.siblings):
+            latest = latest_sibling(entry, 0)
+            if latest is not None and latest.dot == dot:
+                return
+            has_lost = True
+        del self._tracked[key]
+        self.lost_count += has_lost
+        if has_lost and self.lost_count == 1:
+            name = key[1:].replace(b"\0", b" ").decode()
+            self._log(Event("nx-write-lost", {"key": name, "reason": _REASON}))

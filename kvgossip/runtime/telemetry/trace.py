@@ -1,0 +1,37 @@
+"""``--trace FILE``: when each write became readable on this node, for benchmarks.
+
+A line is ``dot monotonic_ns``. The monotonic clock is common to all processes of one machine, so traces of
+several nodes there can be compared.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from time import monotonic_ns
+
+from kvgossip.model.causality.dot import Dot
+
+_FLUSH_S = 1.0
+
+
+class ReadableTrace:
+    """Appends to a file, which has the lines once ``keep_flushed`` or ``close`` has written them."""
+
+    def __init__(self, path: Path) -> None:
+        """Raises ``OSError``."""
+        self._file = path.open("a", buffering=1 << 16, encoding="ascii")
+
+    def note_visible(self, dots: Iterable[Dot]) -> None:
+        end = f" {monotonic_ns()}\n"
+        self._file.write("".join([str(dot) + end for dot in dots]))
+
+    async def keep_flushed(self) -> None:
+        """Write what was noted, every second. Never returns."""
+        while True:
+            await asyncio.sleep(_FLUSH_S)
+            with suppress(OSError):
+                self._file.flush()
+
+    def close(self) -> None:
+        self._file.close()

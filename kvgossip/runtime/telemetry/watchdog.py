@@ -1,0 +1,91 @@
+"""Notices when the event loop stands still, and says where.
+
+The loop beats a few times a second, and how late each beat comes is its lag. A thread looks at the last beat:
+when the loop has been silent for ``STALL_S`` the log gets one line with the stack of the loop's thread, which
+shows what holds the loop at that moment. If the thread itself overslept (the process was frozen, or something
+held the interpreter lock), it logs nothing. The late beat still shows in the lag.
+
+Being woken is most of what an idle node costs. So an idle one beats less often, and notices a stall later.
+"""
+
+import asyncio
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from time import monotonic, process_time
+
+from kvgossip.node.interface.effects import Event
+from kvgossip.runtime.clock import shared_pause_s
+from kvgossip.runtime.telemetry.histogram import Histogram
+
+BEAT_S = 0.25
+IDLE_BEAT_S = 1.0
+IDLE_SHARE = 0.02
+"""A node is idle if it has used less than this share of a core since the last beat."""
+CHECK_S = 0.5
+STALL_S = 1.0
+STACK_LINES_MAX = 40
+
+
+class Watchdog:
+    """Watches the loop that it is started on."""
+
+    def __init__(self, write_event: Callable[[Event], None], loop_lag: Histogram) -> None:
+        """``write_event`` is called from another thread."""
+        self.stall_count = 0
+        self._write_event = write_event
+        self._lag = loop_lag
+        self._beat_s = monotonic()
+        self._due_s = self._beat_s
+        self._used_s = 0.0
+        """The processor time of this process at the last beat."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._watched = 0
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._watch, name="watchdog", daemon=True)
+
+    @property
+    def silent_s(self) -> float:
+        """How long ago the last beat was, or would have been on a node that is not idle."""
+        return max(monotonic() - self._due_s + BEAT_S, 0.0)
+
+    def start(self) -> None:
+        self._watched = threading.get_ident()
+        self._beat_s = self._due_s = monotonic()
+        self._beat()
+        self._thread.start()
+
+    def stop(self) -> None:
+        self._stopped.set()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _beat(self) -> None:
+        now_s, used_s = monotonic(), process_time()
+        is_idle = used_s - self._used_s < IDLE_SHARE * (now_s - self._beat_s)
+        pause_s = shared_pause_s(IDLE_BEAT_S) if is_idle else BEAT_S
+        self._lag.observe(max(now_s - self._due_s, 0.0))
+        self._beat_s, self._due_s, self._used_s = now_s, now_s + pause_s, used_s
+        self._timer = asyncio.get_running_loop().call_later(pause_s, self._beat)
+
+    def _watch(self) -> None:
+        is_logged = False
+        looked_s = monotonic()
+        while not self._stopped.wait(pause_s := max(self._due_s - BEAT_S + STALL_S - looked_s, CHECK_S)):
+            now_s = monotonic()
+            has_overslept = now_s - looked_s > pause_s + STALL_S / 2
+            looked_s = now_s
+            if self.silent_s < STALL_S:
+                if is_logged:
+                    self._write_event(Event("loop-resumed", {}))
+                is_logged = False
+            elif not is_logged and not has_overslept:
+                is_logged = True
+                self.stall_count += 1
+                silent_ms = int(self.silent_s * 1_000)
+                self._write_event(Event("loop-stalled", {"duration_ms": silent_ms, "stack": self._stack()}))
+
+    def _stack(self) -> str:
+        frame = sys._current_frames().get(self._watched)
+        return "".join(traceback.format_stack(frame, STACK_LINES_MAX)) if frame is not None else "unknown"

@@ -1,0 +1,340 @@
+"""One open connection to a peer: sends frames from a queue, hands on those that come, and notices silence.
+
+There are two tasks: the one that runs the link reads, and another one writes. All that is sent, pings and
+pongs included, goes through the writer, so the reader never waits for a peer that does not read.
+
+**Bulk data.** Nothing can overtake a frame once it is written, and the buffers of aiohttp, the event loop and
+the kernel hold several seconds' worth on a slow link. So a bulk frame stays in the queue while the kernel has
+more than ``UNSENT_S`` of data to send. On a fast link it never has.
+
+**Silence.** From the first frame written after the peer was last heard, a clock runs. After ``PING_AFTER_S``
+a ping asks for a sign of life; after ``SILENCE_S`` without one the link is aborted. The owner can then dial
+anew, and a new connection notices the end of a partition at once. Bytes that arrive, or bytes of a backlog
+that get acknowledged, start the clock again: a slow line is not a dead one (``tcp.py``). A link on which
+nothing is written costs nothing.
+
+Many frames want no answer. While the peer's kernel has acknowledged all that was written, the clock may run
+``ACKNOWLEDGED_S`` longer. Usually a frame comes meanwhile, so idle nodes send hardly any pings. A peer that
+is frozen, or that has a proxy which acknowledges for it, is given up that much later. A *reply*, such as the
+answer to a probe, needs that acknowledgement alone: the peer has just shown that it is alive.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+
+from aiohttp import ClientError, WebSocketError, WSMessage, WSMsgType
+
+from kvgossip.errors import EncodingError
+from kvgossip.model.ids import Address
+from kvgossip.runtime.addresses.interfaces import normal
+from kvgossip.runtime.transport import tcp
+from kvgossip.runtime.transport.fault_injection import Faults
+from kvgossip.runtime.transport.frame_scheduler import LONG_BYTES, LONG_S, LongFrames
+from kvgossip.runtime.transport.handshake import Introduction
+from kvgossip.runtime.transport.send_queue import SendQueue
+from kvgossip.runtime.transport.wan_tuning import LARGE_FRAME_BYTES, Adaptation
+from kvgossip.runtime.transport.websocket import CLOSE_TIMEOUT_S, PeerSocket
+
+PING_AFTER_S = 1.0
+"""A link on which nothing came back for this long is pinged."""
+SILENCE_S = 3.0
+"""A link on which nothing came back for this long is aborted."""
+ACKNOWLEDGED_S = 4.0
+"""Both take this much longer while the kernel of the peer has acknowledged all that was written."""
+REPLY_S = 0.05
+REPLY_BYTES_MAX = 64
+"""A frame up to this size is a reply if it is written within ``REPLY_S`` after one came."""
+UNSENT_S = 0.1
+"""Bulk data is held back while the kernel needs longer than this for what it has not sent yet."""
+IDLE_S = 300.0
+"""A link that carried no frame for this long is closed; the next frame opens another."""
+
+_TURN_S = 0.001
+"""After this much work on frames other tasks get a turn: a chunk from the network may hold thousands of small
+ones. Frames that take long also wait for those of other links (``long_frames.py``)."""
+_FRAME_S = 30e-6
+"""The least time that a frame takes, including its way through aiohttp."""
+_ENDED = (WSMsgType.CLOSE, WSMsgType.CLOSING, WSMsgType.CLOSED)
+
+
+@dataclass(slots=True)
+class LinkCounters:
+    """Totals of all links since the start."""
+
+    frames_sent: int = 0
+    frame_bytes_sent: int = 0
+    frame_bytes_saved: int = 0
+    """By compression. ``frame_bytes_sent`` and ``frame_bytes_received`` count compressed bytes."""
+    frames_received: int = 0
+    frame_bytes_received: int = 0
+    frames_malformed: int = 0
+    """Too large, badly compressed, not binary, or not WebSocket frames. The content is checked elsewhere."""
+    links_silent: int = 0
+
+
+class Link:
+    """An open connection to ``peer``, which has proven that it holds the secret."""
+
+    def __init__(
+        self,
+        sock: PeerSocket,
+        peer: Introduction,
+        queue: SendQueue,
+        *,
+        adaptation: Adaptation,
+        receive: Callable[["Link", bytes], None],
+        faults: Faults | None,
+        counters: LinkCounters,
+        long_frames: LongFrames,
+        known_as: Address,
+        now_s: float,
+    ) -> None:
+        """``known_as``: the address that this node has given to the peer."""
+        self.peer = peer
+        self.known_as = known_as
+        self.adaptation = adaptation
+        self.is_encrypted = bool(sock.certificate_hash)
+        self.opened_s = now_s
+        self.replaced = b""
+        """The instance of another process that had a link under this address until this one opened."""
+        self.is_lost = False
+        """True if it has ended without a closing handshake: frames may then be lost."""
+        self._sock = sock
+        self._queue = queue
+        self._receive = receive
+        self._faults = faults
+        self._counters = counters
+        self._long_frames = long_frames
+        self._loop = asyncio.get_running_loop()
+        self._used_s = now_s
+        self._heard_s = -inf
+        self._silent_since_s: float | None = None
+        self._has_only_replied = False
+        """True if all that was written since the peer was last heard are replies."""
+        self._progress = tcp.read_progress(sock.get_extra_info("socket"))
+        self._is_acknowledged: bool | None = None
+        """Whether the peer's kernel has all that was written; None before anybody looked."""
+        self._is_closing = False
+        self._is_ping_due = False
+        self._is_pinged = False
+        self._is_pong_due = False
+        self._wakeup: asyncio.Future[None] | None = None
+
+    @property
+    def is_unanswered(self) -> bool:
+        """True if nothing came since something was written."""
+        return self._silent_since_s is not None
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """True if nothing came since something was written, which was unacknowledged at the last check."""
+        return self.is_unanswered and self._is_acknowledged is False
+
+    @property
+    def round_trip_s(self) -> float | None:
+        """The round trip as the kernel measured it; None where it does not report one."""
+        return tcp.read_round_trip_s(self._sock.get_extra_info("socket"))
+
+    @property
+    def ends(self) -> tuple[str, str] | None:
+        """The numeric hosts of this node and of the peer; None if the connection is gone."""
+        here, there = self._sock.get_extra_info("sockname"), self._sock.get_extra_info("peername")
+        return (normal(here[0]), normal(there[0])) if here and there else None
+
+    async def run(self) -> None:
+        """Carry frames until the link ends. Never raises, but for cancellation."""
+        writer = asyncio.create_task(self._write())
+        try:
+            await self._read()
+        finally:
+            writer.cancel()
+            with suppress(asyncio.CancelledError):
+                await writer
+
+    def wake(self) -> None:
+        """Wake the writer, because something is in the queue."""
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
+
+    def note_written(self, *, is_reply: bool = False) -> None:
+        """A frame has gone, or has vanished by injected fault: from now on a sign of life is expected."""
+        if self._silent_since_s is None:
+            self._silent_since_s = self._loop.time()
+            self._progress = self._is_acknowledged = None
+            self._has_only_replied = is_reply
+        elif not is_reply:
+            self._has_only_replied = False
+
+    def check_alive(self, now_s: float) -> bool:
+        """Ping or abort a silent link. False if it was aborted. Call it at least once a second."""
+        if self._silent_since_s is None:
+            return True
+        if now_s - self._silent_since_s < PING_AFTER_S / 2:
+            return True  # most frames are answered by then, and to ask the kernel costs
+        was_acknowledged = self._is_acknowledged
+        if self._has_progressed() or (was_acknowledged and not self._is_acknowledged):
+            self._silent_since_s = now_s
+            self._is_pinged = False
+        if self._is_acknowledged and self._has_only_replied:
+            self._silent_since_s = None
+            return True
+        silence_s = now_s - self._silent_since_s - (ACKNOWLEDGED_S if self._is_acknowledged else 0.0)
+        if silence_s >= SILENCE_S:
+            self._counters.links_silent += 1
+            self.abort()
+            return False
+        if silence_s >= PING_AFTER_S and not self._is_pinged:
+            self._is_pinged = self._is_ping_due = True
+            self.wake()
+        return True
+
+    def excuse(self, stall_s: float) -> None:
+        """This node itself was asleep for ``stall_s``: the peer is not to blame for that time."""
+        if self._silent_since_s is not None:
+            self._silent_since_s += stall_s
+
+    def is_idle(self, now_s: float) -> bool:
+        return not self._is_closing and now_s - self._used_s >= IDLE_S
+
+    def abort(self) -> None:
+        self.is_lost = True
+        self._sock.abort()
+
+    async def close(self) -> None:
+        """End the link in order, within ``CLOSE_TIMEOUT_S``. What is still queued is not sent."""
+        self._is_closing = True
+        with suppress(ClientError, OSError, TimeoutError, RuntimeError):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                await self._sock.close()
+        self._sock.abort()
+
+    def _has_progressed(self) -> bool:
+        progress = tcp.read_progress(self._sock.get_extra_info("socket"))
+        if progress is None:
+            self._is_acknowledged = False
+            return False
+        last, self._progress = self._progress, progress
+        self._is_acknowledged = not (progress.is_backlogged or self._is_cut())
+        if last is None or self._is_deaf():
+            return False
+        if progress.bytes_received != last.bytes_received:
+            return True
+        return progress.is_backlogged and progress.bytes_acked != last.bytes_acked
+
+    def _is_cut(self) -> bool:
+        return self._faults is not None and self._faults.cuts(self.peer.address)
+
+    def _is_deaf(self) -> bool:
+        return self._faults is not None and self.peer.address in self._faults.dropping_from
+
+    # -- the reader
+
+    async def _read(self) -> None:
+        worked_s = took_s = 0.0
+        while True:
+            message = await self._sock.receive()
+            if message.type in _ENDED or message.type is WSMsgType.ERROR:
+                self._note_end(message)
+                return
+            # A small frame may ask for many entries, so its size alone does not tell.
+            if took_s >= LONG_S or len(message.data) >= LONG_BYTES:
+                took_s = await self._long_frames.run(partial(self._handle, message))
+                if took_s >= LONG_S:
+                    continue
+            else:
+                took_s = self._handle(message)
+            worked_s += max(took_s, _FRAME_S)
+            if worked_s >= _TURN_S:
+                worked_s = 0.0
+                await asyncio.sleep(0)
+
+    def _handle(self, message: WSMessage) -> float:
+        """Take a frame, unless an injected fault drops it. Returns the seconds that this took."""
+        taken_s = time.monotonic()
+        if self._faults is None or not self._faults.drops_from(self.peer.address):
+            self._take(message)
+        return time.monotonic() - taken_s
+
+    def _take(self, message: WSMessage) -> None:
+        self._silent_since_s = None
+        self._is_pinged = False
+        if message.type is WSMsgType.BINARY:
+            self._counters.frames_received += 1
+            self._counters.frame_bytes_received += len(message.data)
+            self._used_s = self._heard_s = self._loop.time()
+            try:
+                frame = self.adaptation.decode(message.data)
+            except EncodingError:
+                self._counters.frames_malformed += 1
+                self.abort()
+            else:
+                self._receive(self, frame)
+        elif message.type is WSMsgType.PING:
+            self._is_pong_due = True
+            self.wake()
+        elif message.type is not WSMsgType.PONG:
+            self._counters.frames_malformed += 1
+
+    def _note_end(self, message: WSMessage) -> None:
+        if message.type is WSMsgType.ERROR and isinstance(message.data, WebSocketError):
+            self._counters.frames_malformed += 1
+        if message.type in (WSMsgType.ERROR, WSMsgType.CLOSED) and not self._is_closing:
+            self.is_lost = True
+
+    # -- the writer
+
+    async def _write(self) -> None:
+        try:
+            while True:
+                if self._is_bulk_held_back():
+                    self._wakeup = self._loop.create_future()
+                    await asyncio.wait([self._wakeup], timeout=UNSENT_S / 2)
+                elif not await self._write_next():
+                    self._wakeup = self._loop.create_future()
+                    await self._wakeup
+        except (ClientError, OSError, RuntimeError):
+            self.abort()  # and the reader ends
+
+    def _is_bulk_held_back(self) -> bool:
+        """True if only bulk data waits, and the kernel has enough to keep the link busy."""
+        if not self._queue.has_only_bulk or self._is_ping_due or self._is_pong_due:
+            return False
+        return tcp.read_unsent_s(self._sock.get_extra_info("socket")) > UNSENT_S
+
+    async def _write_next(self) -> bool:
+        """Send what is most urgent. False if there is nothing."""
+        if self._is_pong_due:
+            self._is_pong_due = False
+            if not self._vanishes():
+                await self._sock.pong()
+        elif self._is_ping_due:
+            self._is_ping_due = False
+            if not self._vanishes():
+                await self._sock.ping()
+        else:
+            frame = self._queue.pop()
+            if frame is None:
+                return False
+            now_s = self._loop.time()
+            self.note_written(is_reply=len(frame) <= REPLY_BYTES_MAX and now_s - self._heard_s < REPLY_S)
+            if not self._vanishes():
+                await self._send(frame, now_s)
+        return True
+
+    async def _send(self, frame: bytes, now_s: float) -> None:
+        data = self.adaptation.encode(frame, now_s)
+        self._counters.frames_sent += 1
+        self._counters.frame_bytes_sent += len(data)
+        self._counters.frame_bytes_saved += len(frame) - len(data)
+        self._used_s = now_s
+        await self._sock.send_bytes(data)
+        if len(frame) >= LARGE_FRAME_BYTES and self.adaptation.is_compressing:
+            await asyncio.sleep(0)  # compressing a full queue without a pause would stall the event loop
+
+    def _vanishes(self) -> bool:
+        return self._faults is not None and self._faults.drops_to(self.peer.address)

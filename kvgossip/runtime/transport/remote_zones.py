@@ -1,0 +1,33 @@
+"""Tracks which peer addresses belong to members in other zones, for the links to them."""
+
+from collections.abc import Iterable
+
+from kvgossip.model.ids import Address, ReplicaId
+from kvgossip.model.member import Member
+from kvgossip.node.interface.effects import MemberEvent
+
+
+class OtherZones:
+    """The present members whose zone differs from ``zone``. It holds no more than the member table does."""
+
+    def __init__(self, zone: str, members: Iterable[Member]) -> None:
+        self._zone = zone
+        self._replicas: dict[Address, ReplicaId] = {}
+        for member in members:
+            self._add(member)
+
+    def contains(self, peer: Address) -> bool:
+        return peer in self._replicas
+
+    def handle_event(self, event: MemberEvent) -> None:
+        """Follow a change among the members, which may be to a member's address or zone."""
+        replica = event.member.replica
+        self._replicas = {peer: other for peer, other in self._replicas.items() if other != replica}
+        if event.standing.is_present:
+            self._add(event.member)
+
+    def _add(self, member: Member) -> None:
+        if member.zone == self._zone:
+            self._replicas.pop(member.peer, None)
+        else:
+            self._replicas[member.peer] = member.replica

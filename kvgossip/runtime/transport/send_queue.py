@@ -1,0 +1,117 @@
+"""The frames that wait for one peer, in three lanes, bounded in bytes.
+
+Control frames go first, so that a saturated link does not make a live node look dead. New writes overtake
+bulk data, but cannot starve it. Order is kept within a lane. A frame that does not fit is refused, never
+awaited: the caller reports it as lost, and anti-entropy makes up for it. All queues of a node also share one
+``ByteBudget``.
+"""
+
+from collections import deque
+from dataclasses import dataclass
+
+from kvgossip.node.interface.effects import Lane
+
+CONTROL_BYTES_MAX = 1 << 20
+"""Control frames that wait for one peer."""
+WRITES_BYTES_MAX = 4 << 20
+"""New writes that wait for one peer."""
+BULK_BYTES_MAX = 8 << 20
+"""Bulk data that waits for one peer: 32 full batches."""
+ALL_BYTES_MAX = 64 << 20
+"""For all peers together, because the queues of hundreds of slow ones would add up."""
+OVERTAKING_BYTES_MAX = 256 << 10
+"""A bulk frame is sent once this many bytes of new writes have overtaken it."""
+MERGED_BYTES_MIN = 16 << 10
+"""A bulk frame of at least this size is not queued while an identical one waits."""
+_FRAME_OVERHEAD_BYTES = 64
+"""What a frame takes besides its bytes, so that even a flood of empty frames is bounded."""
+
+
+@dataclass(slots=True)
+class ByteBudget:
+    """Bytes that all queues of a node hold together."""
+
+    bytes_max: int = ALL_BYTES_MAX
+    bytes_held: int = 0
+
+
+class _Fifo:
+    """The frames of one lane, up to a number of bytes."""
+
+    __slots__ = ("bytes_held", "bytes_max", "frames")
+
+    def __init__(self, bytes_max: int) -> None:
+        self.frames: deque[bytes] = deque()
+        self.bytes_held = 0
+        self.bytes_max = bytes_max
+
+
+class SendQueue:
+    """The frames that wait for one peer: control frames go first, then new writes, then bulk data."""
+
+    __slots__ = ("_budget", "_bulk", "_control", "_lanes", "_overtaking_bytes", "_writes")
+
+    def __init__(self, budget: ByteBudget) -> None:
+        self._budget = budget
+        self._control = _Fifo(CONTROL_BYTES_MAX)
+        self._writes = _Fifo(WRITES_BYTES_MAX)
+        self._bulk = _Fifo(BULK_BYTES_MAX)
+        self._lanes = {Lane.CONTROL: self._control, Lane.WRITES: self._writes, Lane.BULK: self._bulk}
+        self._overtaking_bytes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._control.frames or self._writes.frames or self._bulk.frames)
+
+    @property
+    def has_only_bulk(self) -> bool:
+        """True if bulk data waits, and nothing else does."""
+        return bool(self._bulk.frames) and not (self._control.frames or self._writes.frames)
+
+    def push(self, frame: bytes, lane: Lane) -> bool:
+        """Queue ``frame``. False if there is no room for it."""
+        fifo = self._lanes[lane]
+        if fifo is self._bulk and len(frame) >= MERGED_BYTES_MIN and frame in fifo.frames:
+            return True  # a request timed out and was repeated while its response waited here
+        cost = len(frame) + _FRAME_OVERHEAD_BYTES
+        if fifo.bytes_held + cost > fifo.bytes_max or self._budget.bytes_held + cost > self._budget.bytes_max:
+            return False
+        fifo.frames.append(frame)
+        fifo.bytes_held += cost
+        self._budget.bytes_held += cost
+        return True
+
+    def pop(self) -> bytes | None:
+        """The next frame to send; None if there is none."""
+        if self._control.frames:
+            return self._take(self._control)
+        if not self._bulk.frames:
+            return self._take(self._writes) if self._writes.frames else None
+        if self._writes.frames and self._overtaking_bytes < OVERTAKING_BYTES_MAX:
+            self._overtaking_bytes += len(self._writes.frames[0])
+            return self._take(self._writes)
+        self._overtaking_bytes = 0
+        return self._take(self._bulk)
+
+    def clear(self) -> int:
+        """Drop all frames. Returns how many there were."""
+        dropped = 0
+        for fifo in self._lanes.values():
+            dropped += len(fifo.frames)
+            self._budget.bytes_held -= fifo.bytes_held
+            fifo.bytes_held = 0
+            fifo.frames.clear()
+        self._overtaking_bytes = 0
+        return dropped
+
+    def take_over(self, other: "SendQueue") -> int:
+        """Move the frames of ``other`` behind those here. Returns how many were dropped for want of room."""
+        moving = [(frame, lane) for lane, fifo in other._lanes.items() for frame in fifo.frames]
+        other.clear()
+        return sum(not self.push(frame, lane) for frame, lane in moving)
+
+    def _take(self, fifo: _Fifo) -> bytes:
+        frame = fifo.frames.popleft()
+        cost = len(frame) + _FRAME_OVERHEAD_BYTES
+        fifo.bytes_held -= cost
+        self._budget.bytes_held -= cost
+        return frame

@@ -1,0 +1,56 @@
+"""Decides from the kernel's statistics whether the network path of a connection is slow.
+
+A path is slow if its round trip is long, or if it drains a backlog slowly although the receiver has room for
+more. A receiver that is merely busy closes its window instead, which the kernel accounts for separately.
+"""
+
+from math import inf
+
+from kvgossip.runtime.transport.tcp import PathSample
+
+LONG_ROUND_TRIP_S = 0.010
+"""The limit for the minimum round trip, which the kernel keeps for five minutes."""
+LONG_SMOOTHED_ROUND_TRIP_S = 0.060
+"""The limit for the smoothed round trip, which shows a change at once. It is higher, because it includes
+delayed acknowledgments of 40 ms even on a LAN."""
+NARROW_BYTES_PER_S = 12_500_000
+"""100 Mbit/s. Above that, compression takes about as long as the transmission that it saves."""
+NARROW_INTERVALS = 3
+"""This many intervals between samples must look narrow in a row, so that a burst on a LAN does not count."""
+SLOW_HOLD_S = 60.0
+"""How long a path stays slow after the last evidence. It shows its bandwidth only under load."""
+_BUSY_SHARE_MIN = 0.8
+
+
+class SlowPathDetector:
+    """Takes samples of one connection, in order of time."""
+
+    def __init__(self) -> None:
+        self._last: tuple[PathSample, float] | None = None
+        self._narrow_count = 0
+        self._slow_until_s = -inf
+
+    def observe(self, sample: PathSample, now_s: float) -> bool:
+        """Take a sample into account. True if the path counts as slow."""
+        self._narrow_count = self._narrow_count + 1 if self._was_narrow(sample, now_s) else 0
+        self._last = sample, now_s
+        if (
+            sample.min_round_trip_s >= LONG_ROUND_TRIP_S
+            or sample.round_trip_s >= LONG_SMOOTHED_ROUND_TRIP_S
+            or self._narrow_count >= NARROW_INTERVALS
+        ):
+            self._slow_until_s = now_s + SLOW_HOLD_S
+        return now_s < self._slow_until_s
+
+    def _was_narrow(self, sample: PathSample, now_s: float) -> bool:
+        """True if the network held up a backlog for the whole time since the last sample."""
+        if self._last is None:
+            return False
+        last, last_s = self._last
+        interval_s = now_s - last_s
+        return (
+            last.has_unsent
+            and sample.has_unsent
+            and sample.sending_s - last.sending_s >= _BUSY_SHARE_MIN * interval_s
+            and sample.bytes_acked - last.bytes_acked < NARROW_BYTES_PER_S * interval_s
+        )

@@ -1,0 +1,116 @@
+"""Adapts a link to its network path: compression and BBR where it is slow, and neither on a LAN.
+
+The path is sampled while frames are sent, so an idle link costs nothing, and a link that becomes slow long
+after it opened adapts within a few round trips. Each end decides for the direction in which it sends.
+
+BBR is used because loss-based algorithms such as CUBIC take every lost packet for congestion, and then use
+only a small part of a long link (Cardwell et al., "BBR: Congestion-Based Congestion Control", 2016).
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+
+from kvgossip.model.ids import Address
+from kvgossip.runtime.transport import tcp
+from kvgossip.runtime.transport.compression import Compression, compress, decompress
+from kvgossip.runtime.transport.wan_detection import SlowPathDetector
+from kvgossip.runtime.transport.websocket import PeerSocket
+
+SAMPLE_INTERVAL_S = 0.1
+"""The least time between two samples of a path."""
+LARGE_FRAME_BYTES = 8 << 10
+"""A frame of this size may cause a backlog, so the path is sampled again shortly after it was sent."""
+BBR = "bbr"
+
+
+class CongestionControl(StrEnum):
+    """Who chooses the congestion control algorithm of a link."""
+
+    AUTO = "auto"
+    """BBR on a slow link, and the system's default on others."""
+    SYSTEM = "system"
+
+
+@dataclass(frozen=True, slots=True)
+class LinkPolicy:
+    """How the links of a node may adapt."""
+
+    compression: Compression = Compression.AUTO
+    congestion_control: CongestionControl = CongestionControl.AUTO
+    is_in_other_zone: Callable[[Address], bool] = lambda peer: False
+
+
+class Adaptation:
+    """The compression and congestion control of the open link to ``peer``."""
+
+    def __init__(self, sock: PeerSocket, peer: Address, policy: LinkPolicy) -> None:
+        self.bbr_refused = ""
+        """Why the kernel refused BBR for this link, with the remedy. Empty if it has not."""
+        self._sock = sock
+        self._peer = peer
+        self._policy = policy
+        self._compression = policy.compression.agree_with(sock.offered_compression)
+        self._system_algorithm = self.congestion_control
+        self._loop = asyncio.get_running_loop()
+        self._detector = SlowPathDetector()
+        self._is_slow = False
+        self._next_sample_s = 0.0
+        self._is_timer_set = False
+        self._sample()
+
+    @property
+    def is_compressing(self) -> bool:
+        """True if frames are currently compressed, provided that they shrink."""
+        if self._compression is Compression.AUTO:
+            return self._is_slow or self._policy.is_in_other_zone(self._peer)
+        return self._compression is Compression.ALWAYS
+
+    @property
+    def congestion_control(self) -> str | None:
+        """The algorithm in use; None where the platform does not report it."""
+        return tcp.read_congestion_control(self._sock.get_extra_info("socket"))
+
+    def encode(self, frame: bytes, now_s: float) -> bytes:
+        """The bytes to send for ``frame``."""
+        if now_s >= self._next_sample_s:
+            self._sample()
+        if len(frame) >= LARGE_FRAME_BYTES:
+            self._sample_later()
+        return compress(frame) if self.is_compressing else frame
+
+    def decode(self, data: bytes) -> bytes:
+        """The frame for received bytes. Raises ``EncodingError`` (the peer's fault)."""
+        return data if self._compression is Compression.NEVER else decompress(data)
+
+    def _sample(self) -> None:
+        now_s = self._loop.time()
+        self._next_sample_s = now_s + SAMPLE_INTERVAL_S
+        sample = tcp.read_path(self._sock.get_extra_info("socket"))
+        if sample is None:
+            return
+        was_slow, self._is_slow = self._is_slow, self._detector.observe(sample, now_s)
+        if self._is_slow != was_slow and self._policy.congestion_control is CongestionControl.AUTO:
+            self._switch_algorithm()
+        if sample.has_unsent:
+            self._sample_later()
+
+    def _sample_later(self) -> None:
+        if not self._is_timer_set:
+            self._is_timer_set = True
+            self._loop.call_at(self._next_sample_s, self._handle_timer, self._next_sample_s)
+
+    def _handle_timer(self, due_s: float) -> None:
+        self._is_timer_set = False
+        if due_s == self._next_sample_s:
+            self._sample()
+        else:  # sending a frame has caused a sample meanwhile
+            self._sample_later()
+
+    def _switch_algorithm(self) -> None:
+        if self._system_algorithm is None or self._system_algorithm.startswith(BBR):
+            return
+        wanted = BBR if self._is_slow else self._system_algorithm
+        refusal = tcp.set_congestion_control(self._sock.get_extra_info("socket"), wanted)
+        self.bbr_refused = refusal if self._is_slow else ""

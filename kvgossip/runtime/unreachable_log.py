@@ -1,0 +1,105 @@
+"""Decides whether an address that does not answer deserves a warning.
+
+The transport reports every such address as ``peer-unreachable``, with advice about firewalls and listeners.
+When nodes are replaced, most of them are expected not to answer: the member has left or moved, or DNS still
+caches the former address of a seed. Those are logged as ``peer-absent``, at the level INFO.
+
+The news that explains a failure may arrive a moment after it. So the warning waits for ``NEWS_S``, and is
+dropped if the peer is reached meanwhile. Only for a seed that was given by its address and has never answered
+is there nothing to wait for. If others reach a member that advertises a host name, DNS may still cache its
+address from before a restart, and the warning waits for ``DNS_CACHE_S``.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from kvgossip.model.ids import Address
+from kvgossip.node.interface.effects import Event
+from kvgossip.node.interface.status import MemberStatus
+from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError
+from kvgossip.runtime.join_status import Joining
+
+NEWS_S = 5.0
+"""How long a warning waits for news that explains the failure."""
+DNS_CACHE_S = 90.0
+"""How long a name may give an address that nobody has. Most clusters cache for 30 seconds."""
+
+
+class UnreachableLog:
+    """Passes the events of the transport on to ``write``."""
+
+    def __init__(
+        self, write: Callable[[Event], None], joining: Joining, members: Callable[[], Sequence[MemberStatus]]
+    ) -> None:
+        self._write = write
+        self._joining = joining
+        self._members = members
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[Address, asyncio.TimerHandle] = {}
+        """Warnings that are held back."""
+        self._is_closed = False
+
+    def handle_event(self, event: Event) -> None:
+        if event.name == "peer-unreachable":
+            if not self._is_closed:
+                self._judge(event, waited_s=0.0)
+            return
+        if event.name in ("peer-reached", "peer-refused", "peer-is-self"):
+            self._cancel(Address(str(event.fields["peer"])))
+        self._write(event)
+
+    def close(self) -> None:
+        """Warn no more: this node leaves, so it would not hear the news that explains a failure."""
+        self._is_closed = True
+        for address in list(self._waiting):
+            self._cancel(address)
+
+    def _judge(self, event: Event, waited_s: float) -> None:
+        address = Address(str(event.fields["peer"]))
+        self._cancel(address)
+        there = [status for status in self._members() if status.member.peer == address]
+        seed = self._joining.seed_at(address)
+        has_answered = seed is not None and self._joining.has_answered(address)
+        if any(status.state != "left" and status.replaced_by is None for status in there):
+            may_be_cached = _is_name(address) and any(status.state == "alive" for status in there)
+            is_patient = may_be_cached and waited_s >= NEWS_S
+            self._warn(event, waited_s, after_s=DNS_CACHE_S if is_patient else NEWS_S)
+        elif there:
+            what = "has left" if there[0].state == "left" else "was replaced"
+            self._note(address, f"member {there[0].member.name} {what}")
+        elif seed is None:
+            self._note(address, "no member or seed has this address any more")
+        elif has_answered:
+            self._note(
+                address, f"the node that was reached there through the seed {seed} is gone or has moved"
+            )
+        elif seed == address:
+            self._write(event)
+        elif waited_s == NEWS_S and self._joining.has_links:
+            self._note(address, f"no member has this address: DNS may still cache it for the seed {seed}")
+            self._warn(event, waited_s, after_s=DNS_CACHE_S)
+        else:
+            self._warn(event, waited_s, after_s=NEWS_S)
+
+    def _warn(self, event: Event, waited_s: float, *, after_s: float) -> None:
+        """Warn if the failure is ``after_s`` old. Otherwise judge it again when it is."""
+        if waited_s >= after_s:
+            self._write(event)
+        else:
+            address = Address(str(event.fields["peer"]))
+            self._waiting[address] = self._loop.call_later(after_s - waited_s, self._judge, event, after_s)
+
+    def _note(self, address: Address, reason: str) -> None:
+        self._write(Event("peer-absent", {"peer": address, "reason": reason}))
+
+    def _cancel(self, address: Address) -> None:
+        timer = self._waiting.pop(address, None)
+        if timer is not None:
+            timer.cancel()
+
+
+def _is_name(address: Address) -> bool:
+    try:
+        return not Endpoint.parse_remote(address).is_numeric
+    except EndpointError:  # a peer may advertise any text
+        return False

@@ -1,0 +1,59 @@
+"""What a client shows of itself: the ``Authorization`` header, as the programs of people write it."""
+
+from base64 import b64decode
+from typing import NamedTuple
+
+from kvgossip.errors import LocalError
+from kvgossip.security.auth.password_hash import composed
+
+_URL_SAFE = str.maketrans("-_", "+/")
+
+
+class CredentialsError(LocalError):
+    """A header is neither ``Basic`` nor ``Bearer``, or is broken. The message shows nothing of it."""
+
+
+class Credentials(NamedTuple):
+    """A name and a password, or a token, which may stand in the place of the password."""
+
+    name: str | None
+    """None if a token was shown without a name."""
+    secret: str
+
+    @staticmethod
+    def parse(header: str) -> "Credentials":
+        """Raises ``CredentialsError``."""
+        scheme, _, rest = header.strip().partition(" ")
+        rest = rest.strip()
+        match scheme.lower():
+            case "bearer":
+                if not rest or " " in rest:
+                    raise CredentialsError(
+                        "The Authorization header must have exactly one token after Bearer"
+                    )
+                return Credentials(None, rest)
+            case "basic":
+                name, colon, password = _text(_decode(rest)).partition(":")
+                if not colon:
+                    raise CredentialsError(
+                        "The Authorization header has no colon between the name and the password"
+                    )
+                return Credentials(composed(name), composed(password))
+        raise CredentialsError("The Authorization header must use the Basic or Bearer scheme")
+
+
+def _decode(text: str) -> bytes:
+    try:
+        return b64decode(
+            text.rstrip("=").translate(_URL_SAFE) + "=" * (-len(text.rstrip("=")) % 4), validate=True
+        )
+    except ValueError:
+        raise CredentialsError("The Basic credentials in the Authorization header are not base64") from None
+
+
+def _text(data: bytes) -> str:
+    """Programs send UTF-8, and old ones Latin-1, without saying which."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data.decode("latin-1")

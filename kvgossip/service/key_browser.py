@@ -1,0 +1,139 @@
+"""One listing of all data types, with a substring search, for the web UI's key browser.
+
+A page reads a bounded number of rows and bytes, so it may be short or empty although more keys follow: only a
+null cursor ends the listing. It has no values. Since the size of a set or map is not stored, its elements are
+counted, up to a limit.
+"""
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from kvgossip.model.crdt.expiry import End
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element
+from kvgossip.node.read_path.view import expiry_ms, find_end, peek_element, view_of
+from kvgossip.service.caller import Caller
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.merged_scan import MergedScan, RawRow
+from kvgossip.service.ranges import PAGE_BYTES_MAX, PAGE_ROWS_MAX, decode_cursor, encode_cursor
+
+COUNTER, FOLDER = "counter", "folder"
+COUNTED_ROWS_MAX = 1_000
+COUNTED_BYTES_MAX = 4 << 20
+"""Counting the elements of one set or map stops after this many rows, or this many bytes."""
+
+Item = dict[str, str | int]
+
+
+@dataclass(frozen=True, slots=True)
+class Filter:
+    """Which keys a request asks for. ``search`` is case-folded."""
+
+    kinds: tuple[Kind, ...]
+    prefix: bytes
+    search: str
+    separators: tuple[bytes, ...]
+    only_counters: bool
+    only_conflicts: bool
+
+    def folder_of(self, name: bytes) -> bytes:
+        """The folder that stands for ``name`` in the listing; empty if the key is listed itself."""
+        ends = (at + len(one) for one in self.separators if (at := name.find(one, len(self.prefix))) >= 0)
+        return name[: min(ends, default=0)]
+
+
+class Page(NamedTuple):
+    items: list[Item]
+    scanned: int
+    next_key: str | None
+    cursor: str | None
+
+
+async def browse(caller: Caller, wanted: Filter, limit: int, cursor: str | None) -> Page:
+    """Raises ``OperationError`` or ``CorruptRowError``."""
+    scan = MergedScan(caller, wanted.kinds, wanted.prefix)
+    if cursor:
+        scan.resume(_read_position(cursor, wanted))
+    items, scanned, last_name = list[Item](), 0, None
+    while (row := await scan.peek()) is not None:
+        is_spent = scan.rows_read >= PAGE_ROWS_MAX or scan.bytes_read >= PAGE_BYTES_MAX
+        if len(items) == limit or (is_spent and scanned):
+            break
+        scanned += (row.name, row.kind) != last_name
+        last_name = row.name, row.kind
+        item = await _take(caller, scan, row, wanted)
+        if item is not None:
+            items.append(item)
+    if row is None:
+        return Page(items, scanned, None, None)
+    return Page(items, scanned, row.name.decode(), encode_cursor(row.key, reverse=False))
+
+
+async def _take(caller: Caller, scan: MergedScan, row: RawRow, wanted: Filter) -> Item | None:
+    """Move past ``row`` and all else that its item stands for. None if the row is not listed."""
+    if wanted.search and wanted.search not in row.name.decode().casefold():
+        scan.skip_name(row)
+        return None
+    scan.skip_row(row)
+    wall_ms, folder = caller.wall_ms(), wanted.folder_of(row.name)
+    if row.kind in COLLECTIONS:
+        end = find_end(caller.node.replica, row.key) if is_element(row.key) else None
+        if not _is_live_element(row, end, wall_ms):
+            return None
+        item = None if folder else await _describe_collection(scan, row, end, wall_ms)
+    elif (item := _describe_key(row, wanted, wall_ms)) is None:
+        return None
+    if folder:
+        scan.skip_prefix(folder)
+        return {"key": folder.decode(), "kind": FOLDER}
+    return item
+
+
+def _describe_key(row: RawRow, wanted: Filter, wall_ms: int) -> Item | None:
+    """None if the key has no value, or is not of the wanted sort."""
+    view = view_of(row.key, decode_entry(row.key, row.data), "", wall_ms)
+    values, kind = view.values, COUNTER if view.is_counter else row.kind.name.lower()
+    if len(values) < (2 if wanted.only_conflicts else 1) or (wanted.only_counters and kind != COUNTER):
+        return None
+    item: Item = {"key": row.name.decode(), "kind": kind, "size": view.size}
+    if row.kind is Kind.MV:
+        item["siblings"] = len(values)
+    if all(value.expires_ms for value in values):
+        item["expires_ms"] = max(value.expires_ms for value in values)
+    return item
+
+
+async def _describe_collection(scan: MergedScan, first: RawRow, end: End | None, wall_ms: int) -> Item:
+    """Count from the ``first`` live element on, and move past the set or map."""
+    count, rows_left, bytes_left = 1, COUNTED_ROWS_MAX - 1, COUNTED_BYTES_MAX - len(first.data)
+    is_exact = True
+    while (row := await scan.peek()) is not None and (row.name, row.kind) == (first.name, first.kind):
+        if rows_left <= 0 or bytes_left <= 0:
+            is_exact = False
+            break
+        count += _is_live_element(row, end, wall_ms)
+        rows_left, bytes_left = rows_left - 1, bytes_left - len(row.data)
+        scan.skip_row(row)
+    scan.skip_name(first)
+    item: Item = {
+        "key": first.name.decode(),
+        "kind": first.kind.name.lower(),
+        "count": count,
+        "is_count_exact": is_exact,
+    }
+    if expires_ms := expiry_ms(end, wall_ms):
+        item["expires_ms"] = expires_ms
+    return item
+
+
+def _is_live_element(row: RawRow, end: End | None, wall_ms: int) -> bool:
+    return is_element(row.key) and peek_element(row.key, row.data, end, wall_ms)[0]
+
+
+def _read_position(cursor: str, wanted: Filter) -> Key:
+    position = decode_cursor(cursor, reverse=False)
+    if not (position and position[0] in wanted.kinds and position[1:].startswith(wanted.prefix)):
+        raise OperationError(
+            Reason.BAD_CURSOR, "the cursor belongs to another listing: send it with the same prefix and kind"
+        )
+    return position

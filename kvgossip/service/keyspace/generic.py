@@ -1,0 +1,158 @@
+"""Operations on a name of any type: deletion, expiry, copying, and detecting changes."""
+
+from typing import NamedTuple
+
+from xxhash import xxh3_128
+
+from kvgossip.config import STAMP_MS_MAX
+from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
+from kvgossip.model.encoding.entries import decode_entry
+from kvgossip.model.ids import Key, Kind, elements_of, make_whole
+from kvgossip.model.permissions import Act
+from kvgossip.node.read_path.scan import STEP_ROWS, Scan
+from kvgossip.node.read_path.view import View, expiry_ms, find_end, view_of
+from kvgossip.node.write_path.operations import Touch, Write
+from kvgossip.runtime.telemetry.nx_conflicts import NX_CONTENT_TYPE
+from kvgossip.service.completeness import check_complete
+from kvgossip.service.errors import OperationError, Reason
+from kvgossip.service.keyspace import collections, strings
+from kvgossip.service.keyspace.keyspace import BYTES_PER_COST, TYPES, Keyspace, Steps
+
+COPIED_MAX = 10_000
+"""A hash or set is copied element by element, and no reader should find half of it for long."""
+
+
+class Found(NamedTuple):
+    key: Key
+    """Of the string, or of the hash or set as a whole."""
+    expires_ms: int
+
+
+class State(NamedTuple):
+    """What a name holds on this node, as far as it takes to notice a change."""
+
+    digest: bytes
+    """Of the writes that are live."""
+    deleted: Stamp
+    """The latest write that is not. This goes back when tombstones are garbage-collected."""
+    size: int
+
+    def differs_from(self, earlier: "State") -> bool:
+        return self.digest != earlier.digest or self.deleted > earlier.deleted
+
+
+def find(keyspace: Keyspace, name: bytes) -> Steps[Found | None]:
+    kind, value = yield from keyspace.look_up(name)
+    if value is not None:
+        return Found(keyspace.key_of(name), value.expires_ms)
+    if kind is None:
+        return None
+    whole = make_whole(kind, name)
+    return Found(whole, expiry_ms(find_end(keyspace.rows, whole), keyspace.wall_ms))
+
+
+def delete(keyspace: Keyspace, name: bytes) -> Steps[bool]:
+    """Delete the name in each type that has it. Nothing is written if this node does not have it."""
+    view = keyspace.read(keyspace.key_of(name, Act.WRITE))
+    if view.value is not None:
+        keyspace.write([Write(view.key, None)])
+    else:
+        check_complete(keyspace.caller)
+    return (yield from collections.delete_collections(keyspace, name)) or view.value is not None
+
+
+def expire(keyspace: Keyspace, key: Key, at_ms: int) -> Steps[None]:
+    """Set the expiry of what ``find`` has returned. A time that has passed deletes it."""
+    if at_ms <= keyspace.wall_ms:
+        yield from delete(keyspace, key[1:])
+    else:
+        keyspace.write([Touch(key, min(at_ms, STAMP_MS_MAX))])
+
+
+def persist(keyspace: Keyspace, key: Key) -> None:
+    keyspace.write([Touch(key, 0)])
+
+
+def copy(keyspace: Keyspace, source: Found, name: bytes) -> Steps[None]:
+    """Replace ``name`` by a copy of ``source`` with the same expiry. A counter is copied as its value."""
+    keyspace.check_room()
+    if source.key[0] == Kind.KV:
+        value = keyspace.read(source.key).value
+        if value is not None:
+            content_type = "" if value.content_type == NX_CONTENT_TYPE else value.content_type
+            write = strings.prepare(keyspace, name, value.body, value.expires_ms, content_type)
+            yield from strings.put(keyspace, [write])
+        return
+    if (yield from collections.count(keyspace, source.key, COPIED_MAX + 1)) > COPIED_MAX:
+        detail = f"at most {COPIED_MAX} elements can be copied or renamed; copy them with HSCAN or SSCAN"
+        raise OperationError(Reason.TOO_MANY_CHANGES, detail)
+    whole, items = (
+        make_whole(Kind(source.key[0]), name),
+        (yield from collections.get_all(keyspace, source.key)),
+    )
+    for element in items:  # the new name may be too long for one of them
+        collections.element_key(whole, element)
+    yield from delete(keyspace, name)
+    yield from collections.put(keyspace, whole, items)
+    if source.expires_ms:
+        yield from expire(keyspace, whole, source.expires_ms)
+
+
+def count_elements(keyspace: Keyspace, name: bytes, count_max: int) -> Steps[int]:
+    """Count the elements of the hash and the set with this name, but stop soon after ``count_max``."""
+    total = 0
+    for kind in TYPES[1:]:
+        if total < count_max and (yield from keyspace.has_elements(kind, name)):
+            total += yield from collections.count(keyspace, make_whole(kind, name), count_max)
+    return total
+
+
+def read_state(keyspace: Keyspace, name: bytes) -> Steps[State]:
+    """This reads every row of the name."""
+    digest, deleted, size = xxh3_128(), STAMP_ZERO, 0
+
+    def add(view: View) -> None:
+        nonlocal deleted, size
+        if view.value is not None:
+            digest.update(b"%b%r" % (view.key, view.dots()))
+            size += len(view.key) + len(view.value.body)
+        elif view.entry is not None:
+            deleted = max(deleted, view.entry.stamp)
+
+    add(keyspace.read(keyspace.key_of(name)))
+    if not size:
+        check_complete(keyspace.caller)
+    for kind in TYPES[1:] if keyspace.may_be_collection(name) else ():
+        scan = Scan(elements_of(make_whole(kind, name))[0])
+        while not scan.is_done:
+            end = find_end(keyspace.rows, scan.prefix)
+            for key, data in scan.raw_step(keyspace.rows, STEP_ROWS):
+                add(view_of(key, decode_entry(key, data), "", keyspace.wall_ms, end))
+                keyspace.cost += 2 + len(data) // BYTES_PER_COST
+            yield
+    return State(digest.digest(), deleted, size)
+
+
+def flush(keyspace: Keyspace) -> Steps[None]:
+    """Delete every string, hash and set that the client may write, and log that."""
+    permit, deleted, is_complete = keyspace.caller.permit, 0, False
+    if not permit.rights.writable:
+        permit.demand_key(Act.WRITE, Key(bytes([Kind.KV])))
+    check_complete(keyspace.caller)
+    try:
+        for kind in TYPES:
+            head = bytes([kind])
+            allowed = [head + prefix for prefix in permit.rights.writable]
+            if kind is Kind.KV:
+                deleted += yield from collections.delete_range(keyspace, Scan(Key(head), allowed))
+                continue
+            scan = Scan(Key(head), allowed, separator=b"\0")
+            while not scan.is_done:
+                for view in keyspace.step(scan):
+                    yield from collections.delete_range(keyspace, Scan(Key(scan.group_of(view.key))))
+                    deleted += 1
+                yield
+        is_complete = True
+    finally:
+        node = keyspace.caller.node
+        node.note_bulk_change("keys-flushed", permit.account_name, count=deleted, is_complete=is_complete)

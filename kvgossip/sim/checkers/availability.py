@@ -1,0 +1,41 @@
+"""P7, available alone: a node that can reach no other node serves reads and writes.
+
+No answer may wait for a peer. So every write must be answered within a time that the disk alone explains,
+whatever the network does. An operation is *excused* if its node was down, frozen or had a bad disk meanwhile.
+Reads are plain calls: they cannot wait.
+"""
+
+from kvgossip.config import SIBLINGS_MAX
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.node.interface.results import Refusal
+from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.history import Operation, Outcome
+from kvgossip.sim.world.scheduler import MS
+
+ANSWER_MS_MAX = 50
+"""Far more than two commits of a healthy simulated disk take."""
+
+
+class AvailableAlone(Checker):
+    def on_acked(self, operation: Operation) -> None:
+        assert operation.answered_us is not None
+        waited_ms = (operation.answered_us - operation.invoked_us) // MS
+        if waited_ms > ANSWER_MS_MAX and not operation.is_excused:
+            raise self.fail(f"{operation} waited {waited_ms} ms for its answer, with a good disk")
+
+    def on_refused(self, operation: Operation) -> None:
+        if operation.is_excused:
+            return
+        if operation.refusal is Refusal.PRECONDITION_FAILED and operation.condition is not None:
+            return  # PreconditionsHold checks whether it had failed
+        siblings = operation.before.siblings if isinstance(operation.before, MvEntry) else ()
+        if operation.refusal is Refusal.TOO_MANY_SIBLINGS and len(siblings) >= SIBLINGS_MAX // 2:
+            return  # the other siblings may have been staged
+        raise self.fail(
+            f"{operation} was refused ({operation.refusal}), although nothing was wrong with its node"
+        )
+
+    def on_settled(self, states: list[NodeState]) -> None:
+        for operation in self._history.operations:
+            if operation.outcome is Outcome.PENDING:
+                raise self.fail(f"{operation} was never answered")

@@ -1,0 +1,30 @@
+"""Two clusters that were born apart, and that nobody has joined, hold nothing of each other.
+
+They have one name and one secret, and the one knows the other's address from a node that is gone. A third
+node may have seeds in both.
+"""
+
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.disk_oracle import Durable
+from kvgossip.sim.world.registers import Register
+
+
+class ClustersStayApart(Checker):
+    def on_durable(self, durable: Durable) -> None:
+        if durable.node in self._ledger.undecided:
+            return
+        is_strange = durable.node in self._ledger.strangers
+        for change in durable.changes:
+            for writer in _writers(change.written):
+                if writer in self._ledger.undecided_writers:
+                    continue
+                if (writer in self._ledger.strange_writers) != is_strange:
+                    raise self.fail(
+                        f"{durable.node} holds {change.written} of {change.key!r} from another cluster"
+                    )
+
+
+def _writers(entry: Register) -> list[int]:
+    """Who has written the values. What a client has seen elsewhere may have come along in its context."""
+    return [entry.dot.writer] if isinstance(entry, KvEntry) else [s.dot.writer for s in entry.siblings]

@@ -1,0 +1,48 @@
+"""P4, no unseen loss: an acknowledged ``mv`` value is lost only if a client that had been shown it replaces
+it; which of two ``kv`` writes is lost is decided by one total order.
+
+At each change of a row, every value that it held or claims to have seen must still be there, or must have
+been replaced by a write that may do so (``sim/world/causality.py`` decides which). A ``kv`` row may only move
+up in the order; ``WritesSupersede`` checks that for local writes.
+"""
+
+from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.ids import Key
+from kvgossip.sim.world.checker import Checker, NodeState
+from kvgossip.sim.world.disk_oracle import Durable
+from kvgossip.sim.world.history import Outcome
+from kvgossip.sim.world.lww_order import went_down
+
+
+class NoUnseenLoss(Checker):
+    def on_durable(self, durable: Durable) -> None:
+        for key, old, new, _, _ in durable.changes:
+            if isinstance(new, MvEntry):
+                if isinstance(old, MvEntry):
+                    self._check_change(durable.node, key, old, new)
+                self._check_known(durable.node, key, new)
+            elif went_down(old, new) and not self._ledger.is_local(durable, new.dot):
+                raise self.fail(f"{durable.node} merged {old} of {key!r} to a lesser {new}")
+
+    def on_settled(self, states: list[NodeState]) -> None:
+        for state in states:
+            for key, entry in state.rows.items():
+                whole = self._ledger.with_forgotten(key, entry)
+                if isinstance(whole, MvEntry):
+                    self._check_known(state.node, key, whole)
+
+    def _check_change(self, node: str, key: Key, old: MvEntry, new: MvEntry) -> None:
+        if not new.cover.includes(old.cover):
+            raise self.fail(f"what {node} has seen of {key!r} went back: {old} and then {new}")
+        for dot, value in ((s.dot, s.value) for s in old.siblings):
+            if self._causality.is_lost(key, dot, value, new):
+                raise self.fail(f"{node} dropped {dot} of {key!r}, {value}: nobody who saw it replaced it")
+
+    def _check_known(self, node: str, key: Key, entry: MvEntry) -> None:
+        """Check that every acknowledged write that the entry has seen is there, or was replaced."""
+        for operation in self._history.of_key(key):
+            if operation.outcome is not Outcome.ACKED or not entry.cover.covers(operation.dot):
+                continue
+            if self._causality.is_lost(key, operation.dot, operation.value, entry):
+                what = f"{node} has seen {operation} and does not show it"
+                raise self.fail(f"{what}, and nobody who saw it replaced it: {entry}")

@@ -1,0 +1,76 @@
+"""Archivists: clients whose counters and TTLs rest long enough for their tombstones to be collected.
+
+They add to some counters and give a set a TTL. When a member is forgotten, they delete the counters and
+remove the TTL. From then on they add only at a node that still shows a counter: the one that is away.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+
+from kvgossip.model.ids import Key, Kind, make_element, make_whole
+from kvgossip.sim.clients.counter_clients import begin_judged
+from kvgossip.sim.world.cluster import Cluster
+from kvgossip.sim.world.counter_operations import NUMBERS, Op
+from kvgossip.sim.world.fault import Fault
+from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.scheduler import SECOND
+
+ROUNDS_AT_FIRST = 3
+TTL_MS = 100 * 365 * 86_400_000
+"""It must never pass, not even by the wrong clock of a node that was made the only member of its cluster."""
+
+COUNTERS = (Key(NUMBERS + b"archived"), make_element(make_whole(Kind.MAP, b"archived"), b"0"))
+SET = make_whole(Kind.SET, b"archived")
+MEMBER = make_element(SET, b"0")
+
+
+class Archivists:
+    """They act once a second until ``stop``."""
+
+    def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random]) -> None:
+        self._cluster = cluster
+        self._rng = make_rng("archivists")
+        self._has_stopped = False
+        self._round_count = 0
+        self._has_deleted = False
+
+    def start(self) -> None:
+        self._cluster.scheduler.after(SECOND, self._act)
+
+    def stop(self) -> None:
+        self._has_stopped = True
+
+    def _act(self) -> None:
+        if self._has_stopped:
+            return
+        nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        self._round_count += 1
+        if self._round_count <= ROUNDS_AT_FIRST:
+            for node in nodes:
+                self._fill(node)
+        elif self._has_deleted:
+            for node in nodes:
+                self._add_where_shown(node)
+        elif nodes and self._cluster.injected[Fault.FORGET]:
+            self._has_deleted, node = True, self._rng.choice(nodes)
+            for key in COUNTERS:
+                self._change(node, key, Op.DELETE, 0)
+            self._change(node, SET, Op.TOUCH, 0)
+        self.start()
+
+    def _fill(self, node: SimNode) -> None:
+        for key in COUNTERS:
+            self._change(node, key, Op.ADD, self._rng.randint(1, 10**6))
+        self._change(node, MEMBER, Op.PUT, 0)
+        if self._round_count == 1:
+            self._change(node, SET, Op.TOUCH, self._cluster.requests.wall_ms(node) + TTL_MS)
+
+    def _add_where_shown(self, node: SimNode) -> None:
+        for key in COUNTERS:
+            entry = self._cluster.ledger.disks[node.name].tallies.get(key)
+            if entry is not None and not entry.is_tombstone and self._rng.random() < 0.1:
+                self._change(node, key, Op.ADD, 1)
+
+    def _change(self, node: SimNode, key: Key, op: Op, value: int) -> None:
+        self._cluster.feed(node, partial(begin_judged, self._cluster, node, key, op, value))

@@ -1,0 +1,125 @@
+"""Whole clusters in simulated time: the replicas, disks and network of ``sim check``, without its faults.
+
+A frame takes 0.1 to 2 ms and a sync of the disk 0.1 to 3 ms; all settings are the defaults. Nothing is
+simplified, so a cluster has a few dozen nodes at most.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+
+from kvgossip.config import Tuning
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.ids import Address, Key, Kind, make_key
+from kvgossip.sim.world.checker import Checker
+from kvgossip.sim.world.clock import SimClock
+from kvgossip.sim.world.cluster import Cluster
+from kvgossip.sim.world.fault import Injected
+from kvgossip.sim.world.network import Line, links_between
+from kvgossip.sim.world.node import SimNode, address_of
+from kvgossip.sim.world.scheduler import MS, Action, Scheduler
+from kvgossip.sim.world.trace import Trace
+
+SEED_COUNT = 2
+"""How many nodes, counted from the first, are the seed addresses of all."""
+MEET_MS_MAX = 60_000
+CALM_MS = 12_000
+"""Time for the exchanges that follow a start."""
+
+
+class Lab:
+    """A cluster that has been up for a while."""
+
+    def __init__(
+        self,
+        node_count: int,
+        seed: int,
+        tuning: Tuning | None = None,
+        *,
+        zones: Sequence[str] = (),
+        line: Line | None = None,
+        checkers: Sequence[type[Checker]] = (),
+    ) -> None:
+        """``zones``: the zone of each node, if they have any. ``line``: what connects any two zones."""
+        self._seed = seed
+        self._tuning = tuning or Tuning()
+        self.rng = self._make_rng("experiment")
+        self.scheduler = Scheduler()
+        self.injected: Injected = Injected()
+        self._secret = ClusterSecret.derive("lab", b"a secret of the lab")
+        self.cluster = Cluster(self.scheduler, Trace(None), self.injected, self._make_rng("network"))
+        self.cluster.checkers += [checker(self.cluster.history, self.cluster.ledger) for checker in checkers]
+        self.network = self.cluster.network
+        self.network.line = line
+        for number in range(node_count):
+            seeds = [address_of(other) for other in range(min(SEED_COUNT, node_count)) if other != number]
+            self.add_node(number, seeds, zones[number] if zones else "")
+        self.nodes = self.cluster.nodes
+        for node in self.nodes:
+            self.cluster.start(node)
+        assert self.wait(self.all_alive, MEET_MS_MAX) is not None, f"seed {seed}: they did not meet"
+        self.run(CALM_MS)
+
+    def run(self, duration_ms: int) -> None:
+        self.scheduler.run_until(self.scheduler.now_us + duration_ms * MS)
+
+    def wait(self, is_done: Callable[[], bool], limit_ms: int, step_ms: int = 10) -> int | None:
+        """Milliseconds until ``is_done``, or None if it is not within ``limit_ms``."""
+        for passed_ms in range(0, limit_ms, step_ms):
+            if is_done():
+                return passed_ms
+            self.run(step_ms)
+        return None
+
+    def write(self, node: SimNode, name: str) -> Key:
+        """Write a value of 100 bytes at a node, which acknowledges it within some milliseconds."""
+        key = make_key(Kind.KV, name.encode())
+        value = Value(name.encode().ljust(100, b"."))
+        self.cluster.requests.write(node, key, value, None, lambda _: None)
+        return key
+
+    def holds(self, node: SimNode, key: Key) -> bool:
+        return node.running.get(key) is not None
+
+    def all_alive(self) -> bool:
+        """True if every node holds all nodes alive."""
+        now_us = self.scheduler.now_us
+        return all(
+            sum(member.state == "alive" for member in node.replica.members(node.now(now_us)))
+            == len(self.nodes)
+            for node in self.nodes
+            if node.replica is not None
+        )
+
+    def count(self, counter: str) -> int:
+        """The sum of a counter over all running nodes."""
+        statuses = [node.replica.status() for node in self.nodes if node.replica is not None]
+        return sum(status.counters.get(counter, 0) for status in statuses)
+
+    def cut(self, some: list[SimNode], others: list[SimNode]) -> Action:
+        """Cut all links between two groups of nodes. Returns the action that mends them."""
+        return self.network.cut(links_between(some, others))
+
+    def add_node(self, number: int, seeds: Sequence[Address], zone: str = "") -> SimNode:
+        """Add a node with an empty disk, without starting it."""
+        name = f"n{number}"
+        disk = self.cluster.make_disk(name, self._secret.digest_seed, self._make_rng(f"disk {number}"))
+        rng = self._make_rng(f"node {number}")
+        node = SimNode(
+            name,
+            address_of(number),
+            tuple(seeds),
+            self._tuning,
+            self._secret,
+            SimClock(),
+            disk,
+            rng,
+            zone=zone,
+        )
+        self.cluster.add(node)
+        return node
+
+    # -- details
+
+    def _make_rng(self, purpose: str) -> Random:
+        return Random(f"lab {self._seed} {purpose}")

@@ -1,0 +1,100 @@
+"""The historian: an operator who sets history policies, purges keys, and reads histories at any node.
+
+The policies reach the nodes like any write, so some writes are made where they are not known yet. In some
+runs the historian later changes the limits or switches history off, and in some only begins in a storm.
+"""
+
+from collections.abc import Callable, Sequence
+from random import Random
+
+from kvgossip.model.ids import Key, Kind
+from kvgossip.node.history.reader import HistoryReader
+from kvgossip.node.write_path.operations import Purge, SetPolicy
+from kvgossip.sim.faults.bursts import WORK_US
+from kvgossip.sim.history.completeness import HistoryIsComplete
+from kvgossip.sim.history.conflicts import ConflictsAreExact
+from kvgossip.sim.history.limits import HistoryIsBounded, PurgedValuesStayGone
+from kvgossip.sim.history.lineage import Lineage
+from kvgossip.sim.world.cluster import Cluster
+from kvgossip.sim.world.node import SimNode
+from kvgossip.sim.world.scheduler import MS
+
+HISTORY_CHECKERS = (HistoryIsComplete, ConflictsAreExact, HistoryIsBounded, PurgedValuesStayGone)
+WALK_INTERVAL_MS = 40_000
+DAY_MS = 86_400_000
+KEEP_MS = (DAY_MS, DAY_MS, DAY_MS, 60_000, 10_000)
+VERSIONS = (1_000, 1_000, 8, 3)
+PAUSE_MS = 700
+PREFIXES = (Key(bytes([Kind.KV])), Key(bytes([Kind.MV]) + b"k"), Key(bytes([Kind.KV]) + b"k1"))
+
+
+class Historian:
+    """Adds the checkers of the history to a cluster, and works until ``stop``."""
+
+    def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random], keys: Sequence[Key]) -> None:
+        self._cluster = cluster
+        self._keys = keys
+        self._rng = rng = make_rng("historian")
+        lineage, known = Lineage(), (cluster.history, cluster.ledger)
+        cluster.requests.submit = lineage.write
+        self.completeness = HistoryIsComplete(*known, lineage)
+        self.conflicts = ConflictsAreExact(*known, lineage)
+        self._cleanups = (HistoryIsBounded(*known), PurgedValuesStayGone(*known))
+        cluster.checkers += (self.completeness, self.conflicts, *self._cleanups)
+        self._wanted = {prefix: self._draw_policy(prefix) for prefix in PREFIXES[: rng.choice((1, 2, 3))]}
+        self._purge_share = rng.choice((0.0, 0.0, 0.03))
+        self._change_share = rng.choice((0.0, 0.0, 0.01))
+        self._has_stopped = False
+
+    def start(self) -> None:
+        first_us = self._rng.choice((600 * MS, 600 * MS, self._rng.randrange(WORK_US // 10)))
+        self._cluster.scheduler.at(first_us, self._act)
+
+    def stop(self) -> None:
+        self._has_stopped = True
+
+    @property
+    def is_cleaned_up(self) -> bool:
+        """True if no disk has anything that the cleanup must change."""
+        nodes = self._cluster.nodes
+        return not any(any(checker.find_left(node.name)) for node in nodes for checker in self._cleanups)
+
+    def read_all(self) -> None:
+        """Read every history of a cluster that has converged, each at some node."""
+        for key in self._keys:
+            self._read(self._rng.choice(self._cluster.nodes), key, is_final=True)
+
+    def _act(self) -> None:
+        if self._has_stopped:
+            return
+        rng, requests = self._rng, self._cluster.requests
+        self._cluster.scheduler.after(int(rng.expovariate(1 / PAUSE_MS) * MS), self._act)
+        nodes = [node for node in self._cluster.up_nodes() if node.is_started and not node.is_frozen]
+        if not nodes:
+            return
+        node, key = rng.choice(nodes), rng.choice(self._keys)
+        if rng.random() < self._change_share:
+            prefix = rng.choice(list(self._wanted))
+            self._wanted[prefix] = rng.choice((self._draw_policy(prefix), SetPolicy(prefix, 0, 1)))
+        for wanted in self._wanted.values():
+            held = node.running.history_policies.by_prefix.get(wanted.key)
+            is_off = held is None or not held.retention.keep_ms
+            if not ((is_off and not wanted.keep_ms) or (held and held.retention[:2] == wanted[1:])):
+                requests.change(node, wanted, lambda outcome: None)
+        if rng.random() < self._purge_share:
+            requests.change(node, Purge(key), lambda outcome: None)
+        self._read(node, key, is_final=False)
+
+    def _read(self, node: SimNode, key: Key, *, is_final: bool) -> None:
+        replica = node.running
+        reader = HistoryReader(
+            replica, key, replica.history_policies.find(key), self._cluster.requests.wall_ms(node)
+        )
+        while not reader.is_done:
+            reader.step()
+        versions = reader.finish()
+        for checker in self._cluster.checkers:
+            checker.on_history(node.name, key, versions, is_final=is_final)
+
+    def _draw_policy(self, prefix: Key) -> SetPolicy:
+        return SetPolicy(prefix, self._rng.choice(KEEP_MS), self._rng.choice(VERSIONS))

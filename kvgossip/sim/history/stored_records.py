@@ -1,0 +1,31 @@
+"""The rows of the history as the ledger has them."""
+
+from collections import defaultdict
+from typing import NamedTuple
+
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.history.record import Record, decode_record, key_of
+from kvgossip.model.ids import Key, Kind
+from kvgossip.sim.world.disk_view import DiskView
+
+
+class StoredRecord(NamedTuple):
+    record: Record
+    expires_ms: int
+
+
+def rows_of_kind(disk: DiskView, kind: Kind) -> dict[Key, KvEntry]:
+    """The rows of a kind that have a value."""
+    number = int(kind)
+    rows = disk.tallies.items()
+    return {key: row for key, row in rows if key[0] == number and isinstance(row, KvEntry) and row.value}
+
+
+def records_on(disk: DiskView) -> dict[Key, list[StoredRecord]]:
+    """The records of each key that still have their bytes, newest first."""
+    found: defaultdict[Key, list[StoredRecord]] = defaultdict(list)
+    for row_key, row in sorted(rows_of_kind(disk, Kind.RECORD).items(), reverse=True):
+        assert row.value is not None
+        record = decode_record(row_key, row.value.body)
+        found[key_of(row_key)].append(StoredRecord(record, row.value.expires_ms))
+    return found

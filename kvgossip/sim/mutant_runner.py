@@ -1,0 +1,160 @@
+"""Mutants: faults of one line in the code under test, each of which the simulator must catch.
+
+A checker that never complains proves nothing. So each promise is broken on purpose: the package is copied to
+a temporary directory with one text replaced. There a separate process runs seeds until a checker complains.
+The name of the checker, the seed and the time go into ``docs/simulation/mutants.md``.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from kvgossip.sim import bootstrap
+from kvgossip.sim.datatypes import runner as tallies
+from kvgossip.sim.history.mutants import EXPERIMENT as HISTORY
+from kvgossip.sim.mutants import MUTANTS
+from kvgossip.sim.run import Case, run_case
+from kvgossip.sim.swim.runner import run as run_members
+from kvgossip.sim.world.checker import Violation
+from kvgossip.sim.world.mutant import PACKAGE, Mutant, MutantError
+
+SEEDS_MAX = 200
+MUTANT_S_MAX = 7_200
+_PROGRAMMING_ERROR = re.compile(
+    r"(Name|UnboundLocal|Attribute|Type|Import|ModuleNotFound|Syntax|Indentation)Error: "
+)
+_TABLE_ROW = re.compile(
+    r"^\| (?P<name>[\w-]+)[^|]*\|[^|]+\| (?P<checker>\w+) \| (?P<seed>\d+) \|", re.MULTILINE
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Caught:
+    """What became of a mutant. ``promise`` is None if it survived all seeds."""
+
+    mutant: Mutant
+    promise: str | None
+    seed: int
+    seconds: float
+
+
+def mutants_of(names: Sequence[str]) -> list[Mutant]:
+    """The mutants of these files or directories, or all if there are none. Raises ``MutantError``.
+
+    A name is relative to the working directory, or to the package as in the table.
+    """
+    paths = [(Path(name) if Path(name).exists() else PACKAGE / name).resolve() for name in names]
+    for name, path in zip(names, paths, strict=True):
+        if not path.exists():
+            raise MutantError(f"{name}: no such file or directory")
+    package = PACKAGE.resolve()
+    return [one for one in MUTANTS if not paths or any(map((package / one.path).is_relative_to, paths))]
+
+
+def recorded_mutants(mutants: Sequence[Mutant], path: Path) -> list[Mutant]:
+    """Give each mutant the checker and seed that the table in ``path`` records. Raises ``MutantError``.
+
+    A mutant without a recorded catch keeps those of its definition.
+    """
+    try:
+        rows = {row["name"]: row for row in _TABLE_ROW.finditer(path.read_text())}
+    except OSError as error:
+        raise MutantError(f"{path}: {error.strerror}; run this in the root of a checkout") from None
+    return [
+        replace(mutant, promise=row["checker"], first_seed=int(row["seed"]))
+        if (row := rows.get(mutant.name))
+        else mutant
+        for mutant in mutants
+    ]
+
+
+def is_programming_error(violation: Violation) -> bool:
+    """Return True if a run ended with an exception that a stale name or signature causes.
+
+    Cluster runs report every exception as a violation, so that a sweep can shrink the seed and continue. For
+    a mutant, such an exception proves nothing about the checkers. The other runners let it propagate.
+    """
+    return violation.promise == "Invariants" and _PROGRAMMING_ERROR.match(violation.saw) is not None
+
+
+def hunt(experiment: str | None, seeds: int, first: int) -> None:
+    """Run seeds up to the first broken promise, in the mutant's process; print a line of JSON."""
+    for seed in range(first, first + seeds):
+        if experiment in tallies.EXPERIMENTS:
+            violation = tallies.run(experiment, seed)
+        elif experiment in bootstrap.EXPERIMENTS:
+            violation = bootstrap.run(experiment, seed)
+        elif experiment is None or experiment == HISTORY:
+            violation = run_case(Case(seed, has_history=experiment == HISTORY)).violation
+        else:
+            violation = run_members(experiment, seed).violation
+        if violation is not None:
+            if is_programming_error(violation):
+                sys.exit(violation.saw)
+            print(json.dumps([seed, violation.promise]))
+            return
+    print(json.dumps([seeds, None]))
+
+
+@contextmanager
+def mutated_package(mutant: Mutant) -> Iterator[tuple[str, dict[str, str]]]:
+    """A copy of the package with the fault in it: the folder and environment of a process that imports it."""
+    source = mutant.source()
+    with tempfile.TemporaryDirectory(prefix="kvgossip-mutant-") as directory:
+        copy = Path(directory) / PACKAGE.name
+        shutil.copytree(PACKAGE, copy, ignore=shutil.ignore_patterns("__pycache__"))
+        (copy / mutant.path).write_text(source)
+        path = os.pathsep.join(filter(None, [directory, os.environ.get("PYTHONPATH")]))
+        yield directory, {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
+
+
+def try_mutant(mutant: Mutant, seeds: int = SEEDS_MAX) -> Caught:
+    """Run a mutant until it is caught, or ``seeds`` seeds have passed. Raises ``MutantError``."""
+    began_s = time.monotonic()
+    call = f"hunt({mutant.experiment!r}, {seeds}, {mutant.first_seed})"
+    command = [sys.executable, "-c", f"from kvgossip.sim.mutant_runner import hunt; {call}"]
+    with mutated_package(mutant) as (directory, environment):
+        try:
+            done = subprocess.run(
+                command, env=environment, cwd=directory, capture_output=True, text=True, timeout=MUTANT_S_MAX
+            )
+        except subprocess.TimeoutExpired:
+            raise MutantError(f"mutant {mutant.name} ran for more than {MUTANT_S_MAX} s") from None
+    if done.returncode != 0:
+        raise MutantError(f"mutant {mutant.name} did not run: {done.stderr[-2_000:]}")
+    seed, promise = json.loads(done.stdout)
+    return Caught(mutant, promise, seed, time.monotonic() - began_s)
+
+
+def table(results: list[Caught]) -> str:
+    """``docs/simulation/mutants.md``."""
+    lines = [
+        "# Mutants",
+        "",
+        "A checker that cannot fail proves nothing. Each row is a one-line bug that is planted in a copy of",
+        f"the package. The simulator then runs up to {SEEDS_MAX} seeds against it, until a checker reports a",
+        "violation. `kvgossip sim mutants` generates this page.",
+        "",
+        "To reproduce a row, run `kvgossip sim check --mutant NAME --first SEED --seeds 1`. If the row names",
+        "an experiment in parentheses, pass it to `sim members`, `sim tallies` or `sim bootstrap` instead of",
+        "`sim check`, and for `history` add `--history`. Mutant names use the terms of the code (see the",
+        "[glossary](../GLOSSARY.md)).",
+        "",
+        "| mutant | file | caught by | seed | seconds |",
+        "|---|---|---|---|---|",
+    ]
+    for caught in results:
+        mutant = caught.mutant
+        who, seed = (caught.promise, str(caught.seed)) if caught.promise else ("**nobody**", "–")
+        name = mutant.name if mutant.experiment is None else f"{mutant.name} ({mutant.experiment})"
+        lines.append(f"| {name} | `{mutant.path}` | {who} | {seed} | {caught.seconds:.1f} |")
+    return "\n".join([*lines, ""])

@@ -1,0 +1,328 @@
+"""The ledger: what every disk holds, as the simulator saw it written.
+
+The ledger does not ask replicas what they hold: it reads their batches as they become durable. So it always
+knows the durable rows and the durable clock of each node. For each dot it knows the write that the dot names,
+and whether that has become durable at the node that issued it.
+
+If an operator replaces a disk (``replace``), what no other disk covers is *erased*.
+
+Tombstones that nodes have removed for good are *forgotten*. To most checkers they are still there
+(``with_forgotten``), because what they deleted must stay deleted.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.crdt.counter import as_counted
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.digest import DIGEST_MASK
+from kvgossip.model.encoding.entries import decode_clock, decode_entry
+from kvgossip.model.ids import Key, ReplicaId, is_history
+from kvgossip.sim.world.counter_operations import is_tallied
+from kvgossip.sim.world.disk_view import DiskView, DiskWrite, writes_in
+from kvgossip.sim.world.history import Operation
+from kvgossip.sim.world.lww_order import holds_or_supersedes
+from kvgossip.sim.world.registers import Register, as_register, merge_registers
+from kvgossip.store.interface import Batch
+
+CLOCK_RECORD, REST_RECORD = "clock", "clock-rest"
+"""The names of the node clock among a store's records: what has changed, and the rest."""
+NEVER_MS = 1 << 60
+UNINDEXED_RECORD = "unindexed"
+"""The name of the record that says which rows a node has not looked at yet."""
+HINT_RECORD = "clock-correction"
+"""The name of the last correction of the wall clock among them."""
+
+
+class RowChange(NamedTuple):
+    """A row that was written. ``old`` and ``new`` include what was forgotten of its key."""
+
+    key: Key
+    old: Register | None
+    new: Register
+    replaced: Register | None
+    written: Register
+
+
+class Removal(NamedTuple):
+    """A row that was removed for good."""
+
+    key: Key
+    old: Register
+
+
+class Durable(NamedTuple):
+    """What one batch changed on one disk."""
+
+    node: str
+    changes: list[RowChange]
+    removals: list[Removal]
+    old_clock: NodeClock
+    new_clock: NodeClock
+    history: Sequence[tuple[Key, KvEntry | None]] = ()
+    """The rows of the history that were written or, with None, removed."""
+
+
+class Ledger:
+    """The disks by the name of their node, and the writes by dot."""
+
+    def __init__(self) -> None:
+        self.zones: dict[str, str] = {}
+        """The zone of each node; empty in a run without zones."""
+        self.disks: dict[str, DiskView] = {}
+        self.writes: dict[Dot, DiskWrite] = {}
+        """As they first became durable at the node that issued them."""
+        self.gone: set[Dot] = set()
+        """Dots that no clock needs to cover: they were erased."""
+        self.strangers: set[str] = set()
+        """Nodes at whose address another cluster has its first node now."""
+        self.strange_writers: set[ReplicaId] = set()
+        """The ids under which other clusters write."""
+        self.undecided: set[str] = set()
+        """Strangers that may join either cluster."""
+        self.undecided_writers: set[ReplicaId] = set()
+        self.forgotten: dict[Key, Register] = {}
+        """The tombstones that were removed for good, merged."""
+        self._removed: dict[Key, list[tuple[Register, NodeClock]]] = {}
+        """Each tombstone that was removed, in order, and what the nodes had seen that removed it."""
+        self._by_key: dict[Key, list[DiskWrite]] = {}
+        self._writers: dict[ReplicaId, str] = {}
+        self._issued = NodeClock()
+        """Every dot that was ever durable at its issuer."""
+        self._entries: dict[tuple[Key, bytes], Register] = {}
+        self.tally_stamps: dict[Dot, Stamp] = {}
+        """The stamps of the PUTs and DELETEs of keys that are no registers."""
+        self.collected: dict[Key, list[tuple[Entry, NodeClock]]] = {}
+        """Each row of such a key that was removed for good, and what its disk had seen before."""
+
+    def add_node(self, node: str, disk: DiskView | None = None) -> None:
+        """Register a new node. ``disk``: what its disk holds, from ``copy_disk``; None if it is empty."""
+        self.disks[node] = disk or DiskView()
+
+    def note_writer(self, writer: ReplicaId, node: str) -> None:
+        """Note that ``node`` issues dots under the id ``writer``."""
+        self._writers.setdefault(writer, node)
+        if node in self.undecided:
+            self.undecided_writers.add(writer)
+        elif node in self.strangers:
+            self.strange_writers.add(writer)
+
+    def is_issuer(self, node: str, writer: ReplicaId) -> bool:
+        """True if ``node`` was the first to issue dots under the id ``writer``."""
+        return self._writers.get(writer) == node
+
+    def decode(self, key: Key, data: bytes) -> Register:
+        """Decode an entry, once for all nodes that hold it."""
+        entry = self._entries.get((key, data))
+        if entry is None:
+            entry = self._entries[key, data] = as_register(decode_entry(key, data))
+        return entry
+
+    def apply(self, node: str, batch: Batch) -> Durable:
+        """Note that ``batch`` has become durable at ``node``. Returns what it changed."""
+        disk = self.disks[node]
+        changes, removals, history = [], [], []
+        for change in batch.changes:
+            disk.root = (disk.root + (change.digest or 0) - (change.old_digest or 0)) & DIGEST_MASK
+            if is_tallied(change.key):
+                self._apply_tally(disk, change.key, change.data, change.digest)
+                if is_history(change.key):
+                    row = disk.tallies.get(change.key)
+                    history.append((change.key, row if isinstance(row, KvEntry) else None))
+                    disk.row_digests[change.key] = change.digest or 0
+                continue
+            if change.data is None or change.digest is None:
+                removals.append(Removal(change.key, disk.rows.pop(change.key)))
+                del disk.row_digests[change.key]
+                continue
+            new, old = self.decode(change.key, change.data), disk.rows.get(change.key)
+            changes.append(
+                RowChange(
+                    change.key,
+                    self.with_forgotten(change.key, old),
+                    self.with_forgotten(change.key, new) or new,
+                    old,
+                    new,
+                )
+            )
+            disk.rows[change.key] = new
+            disk.digests.add((change.key, change.digest))
+            disk.row_digests[change.key] = change.digest
+            for write in writes_in(change.key, new):
+                if write.dot not in self.writes and self.is_issuer(node, write.dot.writer):
+                    self.writes[write.dot] = write
+                    self._by_key.setdefault(change.key, []).append(write)
+        disk.roots.add(disk.root)
+        old_clock = disk.clock
+        data = batch.meta.get(CLOCK_RECORD)
+        if data is not None:
+            rest = batch.meta.get(REST_RECORD)
+            disk.clock_rest = disk.clock_rest if rest is None else decode_clock(rest)
+            disk.clock = whole_clock(disk.clock_rest, decode_clock(data))
+            own = {w: runs for w, runs in disk.clock.ranges.items() if self.is_issuer(node, w)}
+            self._issued = self._issued.join(NodeClock(own))
+        if batch.meta.get(UNINDEXED_RECORD, b"") is None:
+            disk.makes_clock_anew = False
+        if HINT_RECORD in batch.meta:
+            disk.has_clock_hint = batch.meta[HINT_RECORD] is not None
+        for removal in removals:
+            self._note_forgotten(removal, disk.clock)
+        return Durable(node, changes, removals, old_clock, disk.clock, history)
+
+    def _apply_tally(self, disk: DiskView, key: Key, data: bytes | None, digest: int | None) -> None:
+        """Note a row of a key that is no register."""
+        if data is None or digest is None:
+            removed = disk.tallies.pop(key)
+            disk.collected[key] = (*disk.collected.get(key, ()), removed)
+            self.collected.setdefault(key, []).append((removed, disk.clock))
+            return
+        entry = disk.tallies[key] = decode_entry(key, data)
+        disk.digests.add((key, digest))
+        if not isinstance(entry, EndRow):
+            plain = as_counted(entry).plain
+            written = (plain,) if isinstance(plain, KvEntry) else () if plain is None else plain.siblings
+            self.tally_stamps.update((write.dot, write.stamp) for write in written)
+
+    def _note_forgotten(self, removal: Removal, seen: NodeClock) -> None:
+        key, old = removal.key, removal.old.husked(NEVER_MS)  # ``LiveValuesStay`` checks that it had expired
+        if old.is_tombstone:
+            self.forgotten[key] = merge_registers(self.forgotten.get(key), old)
+            removed = self._removed.setdefault(key, [])
+            clocks = [clock for tombstone, clock in removed if tombstone == old]
+            if clocks:
+                removed[removed.index((old, clocks[0]))] = old, clocks[0].join(seen)
+            else:
+                removed.append((old, seen))
+
+    # -- questions
+
+    def with_forgotten(self, key: Key, entry: Register | None) -> Register | None:
+        """An entry merged with the forgotten tombstones of its key."""
+        forgotten = self.forgotten.get(key)
+        return (
+            entry if forgotten is None else forgotten if entry is None else merge_registers(entry, forgotten)
+        )
+
+    def is_forgotten(self, key: Key, entry: Register) -> bool:
+        """True if this tombstone, or a later one of its key, was forgotten."""
+        forgotten = self.forgotten.get(key)
+        return forgotten is not None and merge_registers(forgotten, entry) is forgotten
+
+    def row(self, node: str, key: Key) -> Register | None:
+        """What the disk of ``node`` holds of ``key``, with what was forgotten."""
+        return self.with_forgotten(key, self.disks[node].rows.get(key))
+
+    def lacks(self, node: str, key: Key) -> bool:
+        """True if the disk of ``node`` has no row of ``key``, of whatever kind, and none was forgotten."""
+        if is_tallied(key):
+            return key not in self.disks[node].tallies and key not in self.collected
+        return self.row(node, key) is None
+
+    def was_unseen(self, dot: Dot, earlier: DiskWrite) -> bool:
+        """True if those who deleted and forgot ``earlier`` had not seen the write ``dot`` of its key by then.
+
+        So ``dot`` counts as the later of the two, whatever their stamps say.
+        """
+        for tombstone, seen in self._removed.get(earlier.key, ()):
+            if holds_or_supersedes(tombstone, earlier.dot, earlier.stamp, earlier.value):
+                return not seen.covers(dot)  # the first one that took it along
+        return False
+
+    def expired_value(self, write: DiskWrite) -> Value | None:
+        """The value of which ``write`` is the husk; None if it is none."""
+        value = self._stripped_value(write)
+        return value if value is not None and value.expires_ms else None
+
+    def is_grave(self, write: DiskWrite) -> bool:
+        """True if ``write`` is a tombstone in the place of a value whose delete was forgotten.
+
+        A node makes one when it fetches that value from a peer that has missed the delete
+        (``model/gc/resurrection.py``).
+        """
+        value = self._stripped_value(write)
+        return value is not None and any(
+            holds_or_supersedes(tombstone, write.dot, write.stamp, value)
+            for tombstone, _ in self._removed.get(write.key, ())
+        )
+
+    def _stripped_value(self, write: DiskWrite) -> Value | None:
+        """The value with which ``write`` was issued, if ``write`` no longer has it."""
+        issued = self.writes.get(write.dot)
+        if write.value is not None or issued is None:
+            return None
+        return issued.value if (issued.key, issued.stamp) == (write.key, write.stamp) else None
+
+    def holds_dot(self, dot: Dot) -> bool:
+        """True if ``dot`` was ever durable at the node that issued it."""
+        return self._issued.covers(dot)
+
+    def is_local(self, durable: Durable, dot: Dot) -> bool:
+        """True if the node of this batch issued ``dot`` itself, in this batch."""
+        return self.is_issuer(durable.node, dot.writer) and not durable.old_clock.covers(dot)
+
+    def of_key(self, key: Key) -> list[DiskWrite]:
+        """Every write of ``key`` that was ever durable."""
+        return self._by_key.get(key, [])
+
+    def missing(self, clock: NodeClock) -> list[Dot]:
+        """The dots that ``clock`` ought to cover and does not."""
+        return [dot for dot in dots_covered(clock, self._issued) if dot not in self.gone]
+
+    # -- disks that are replaced
+
+    def copy_disk(self, node: str) -> DiskView:
+        """What a backup or a clone of this disk holds."""
+        return self.disks[node].copy()
+
+    def replace(self, node: str, disk: DiskView | None) -> None:
+        """An operator has put a copy from ``copy_disk``, or an empty disk, in the place of this one."""
+        old, self.disks[node] = self.disks[node], disk or DiskView()
+        self._give_up(dots_covered(self.disks[node].clock, old.clock))
+
+    def begin_clock_anew(self, node: str) -> None:
+        """A node makes its clock of the rows that it has.
+
+        It may leave out single writes. No clock needs to cover these, unless another disk's does.
+        """
+        disk = self.disks[node]
+        dots = dots_covered(NodeClock(), disk.clock)
+        disk.begin_clock_anew()
+        self._give_up(dots)
+
+    def _give_up(self, dots: Iterable[Dot]) -> None:
+        """Those of ``dots`` that no disk's clock covers are gone."""
+        clocks = [disk.clock for disk in self.disks.values()]
+        self.gone |= {dot for dot in dots if not any(clock.covers(dot) for clock in clocks)}
+
+    def is_held(self, operation: Operation) -> bool:
+        """True if some disk holds the effect of an answered operation."""
+        return any(disk.clock.covers(operation.dot) for disk in self.disks.values())
+
+
+def whole_clock(rest: NodeClock, changed: NodeClock) -> NodeClock:
+    """The node clock of which a disk has two records."""
+    return NodeClock({**rest.ranges, **changed.ranges})
+
+
+def dots_covered(old: NodeClock, new: NodeClock) -> list[Dot]:
+    """The dots that ``new`` covers and ``old`` does not."""
+    found = []
+    for replica in sorted(new.ranges):
+        ranges = old.ranges.get(replica, ())
+        for first, last in new.ranges[replica]:
+            counter = first
+            for low, high in ranges:
+                if high < counter:
+                    continue
+                found += [Dot(replica, c) for c in range(counter, min(low, last + 1))]
+                counter = max(counter, high + 1)
+                if counter > last:
+                    break
+            found += [Dot(replica, c) for c in range(counter, last + 1)]
+    return found

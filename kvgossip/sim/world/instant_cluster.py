@@ -1,0 +1,153 @@
+"""Whole replicas in one process, where frames and commits take no time.
+
+``cluster.py`` simulates latency, disks and crashes, and picks the faults at random. This cluster is for
+scripted experiments: the caller moves the clock, and decides in ``passes`` which frames are lost. Frames are
+delivered in the order in which they were sent, and two nodes connect at their first frame.
+"""
+
+from collections import deque
+from dataclasses import dataclass, field
+from random import Random
+
+from kvgossip.config import Tuning
+from kvgossip.model.cluster_identity import ID_BYTES, ClusterIdentity, ClusterRecord
+from kvgossip.model.cluster_secret import ClusterSecret
+from kvgossip.model.ids import Address, StartNumber
+from kvgossip.node.interface.effects import Commit, Done, Now, Send
+from kvgossip.node.interface.identity import NodeProfile
+from kvgossip.node.interface.results import Result, Ticket
+from kvgossip.node.membership.cluster_check import META_CLUSTER
+from kvgossip.node.replica import Replica
+from kvgossip.store.interface import Batch
+from kvgossip.store.memory import MemoryStore
+
+WALL_MS = 1_700_000_000_000
+"""What a correct wall clock shows when the cluster starts."""
+
+
+@dataclass(eq=False, slots=True)
+class Node:
+    address: Address
+    profile: NodeProfile
+    store: MemoryStore
+    replica: Replica
+    skew_ms: int
+    """How far its wall clock is ahead."""
+    results: dict[Ticket, Result] = field(default_factory=dict)
+
+
+class InstantCluster:
+    """Nodes with one cluster identity, and the frames that they have sent and not yet received."""
+
+    def __init__(self, name: str, seed: int, tuning: Tuning, *, frames_at_once_max: int) -> None:
+        """``frames_at_once_max`` ends a run whose nodes reply to each other forever and so stop the clock."""
+        self.now_ms = 0
+        self.rng = Random(f"{name} {seed}")
+        self.nodes: list[Node] = []
+        self._secret = ClusterSecret.derive(name, None)
+        self._tuning = tuning
+        self._frames_at_once_max = frames_at_once_max
+        self._at: dict[Address, Node] = {}
+        self._frames: deque[tuple[Node, Address, bytes]] = deque()
+        self._connected: set[tuple[Node, Node]] = set()
+
+    def now(self, node: Node) -> Now:
+        return Now(self.now_ms, WALL_MS + self.now_ms + node.skew_ms)
+
+    def passes(self, sender: Node, to: Node, frame: bytes) -> bool:
+        """Whether a frame arrives. An experiment overrides this to count frames or to lose them."""
+        return True
+
+    def add_node(self, *, joins: bool, skew_ms: int = 0) -> Node:
+        """Start a node on an empty store. If it ``joins``, the first node is its seed."""
+        secret, name = self._secret, f"n{len(self.nodes)}"
+        store = MemoryStore(secret.digest_seed)
+        identity = ClusterIdentity(bytes(ID_BYTES), secret.digest_seed)
+        batch = Batch(meta={META_CLUSTER: ClusterRecord(secret.cluster, identity).encode()})
+        store.prepare(batch)
+        store.write(batch)
+        store.publish(batch)
+        address, seeds = Address(f"{name}:1"), tuple(node.address for node in self.nodes[:1] if joins)
+        profile = NodeProfile(name, address, f"{name}:2", seeds, self._tuning)
+        node = self._at[address] = Node(address, profile, store, self._open(profile, store, skew_ms), skew_ms)
+        self.nodes.append(node)
+        self.perform(node)
+        return node
+
+    def restore(self, node: Node, store: MemoryStore) -> None:
+        """Restart a node on ``store``, which is its own or an old copy of it."""
+        node.store, node.replica = store, self._open(node.profile, store, node.skew_ms)
+        self._connected = {pair for pair in self._connected if node not in pair}
+        self.perform(node)
+        self.deliver()
+
+    def advance(self, ms: int) -> None:
+        """Let time pass, timer by timer."""
+        end_ms = self.now_ms + ms
+        while (due_ms := self._next_deadline_ms(end_ms + 1)) <= end_ms:
+            self.now_ms = max(self.now_ms, due_ms)
+            self.fire_timers()
+            self.now_ms += self.now_ms == due_ms and self._next_deadline_ms(end_ms + 1) <= due_ms
+        self.now_ms = end_ms
+
+    def fire_timers(self) -> None:
+        """Run the timers that are due at ``now_ms``, and deliver all frames."""
+        for node in self.nodes:
+            due_ms = node.replica.next_deadline_ms()
+            if due_ms is not None and due_ms <= self.now_ms:
+                node.replica.handle_timer(self.now(node))
+                self.perform(node)
+        self.deliver()
+
+    def deliver(self) -> None:
+        """Deliver frames, and the replies to them, until none is left."""
+        frame_count = 0
+        while self._frames:
+            frame_count += 1
+            assert frame_count <= self._frames_at_once_max, (
+                "the nodes keep sending to each other without converging"
+            )
+            sender, address, frame = self._frames.popleft()
+            to = self._at[address]
+            if self.passes(sender, to, frame):
+                if (sender, to) not in self._connected:
+                    self.connect(sender, to)
+                self.receive(sender, to, frame)
+
+    def connect(self, one: Node, other: Node) -> None:
+        for node, peer in ((one, other), (other, one)):
+            self._connected.add((node, peer))
+            node.replica.handle_connected(peer.address, self.now(node))
+            self.perform(node)
+
+    def receive(self, sender: Node, to: Node, frame: bytes) -> None:
+        """Hand one frame to a node, without asking ``passes``. Its replies wait for ``deliver``."""
+        to.replica.receive(sender.address, frame, self.now(to))
+        self.perform(to)
+
+    def perform(self, node: Node) -> None:
+        """Perform a node's effects until there are no more. The frames that it sends wait for ``deliver``."""
+        while effects := node.replica.take_effects():
+            for effect in effects:
+                match effect:
+                    case Send(to, data):
+                        self._frames.append((node, to, data))
+                    case Commit(batch):
+                        node.store.write(batch)
+                        node.replica.handle_committed(batch, self.now(node))
+                    case Done(ticket, result):
+                        node.results[ticket] = result
+
+    def _next_deadline_ms(self, default_ms: int) -> int:
+        dues = (node.replica.next_deadline_ms() for node in self.nodes)
+        return min((due for due in dues if due is not None), default=default_ms)
+
+    def _open(self, profile: NodeProfile, store: MemoryStore, skew_ms: int) -> Replica:
+        return Replica(
+            profile,
+            store=store,
+            secret=self._secret,
+            rng=Random(self.rng.getrandbits(64)),
+            start_number=StartNumber(self.rng.getrandbits(64)),
+            now=Now(self.now_ms, WALL_MS + self.now_ms + skew_ms),
+        )

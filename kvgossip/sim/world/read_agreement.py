@@ -1,0 +1,38 @@
+"""Whether nodes would answer all reads alike.
+
+Reads can agree before Merkle roots do, because a root also covers tombstones and expired values, which no
+client sees.
+"""
+
+from collections.abc import Sequence
+
+from kvgossip.model.ids import OF_CLIENTS, Key, Kind
+from kvgossip.node.read_path.scan import Scan
+from kvgossip.node.replica import Replica
+from kvgossip.sim.world.node import SimNode
+
+
+def do_reads_agree(nodes: Sequence[SimNode], wall_ms: int) -> bool:
+    """True if all of ``nodes`` that serve reads return the same values for every key.
+
+    All are read at ``wall_ms``, so that clock skew alone does not count as a difference. A node that is
+    catching up refuses reads, and is left out.
+    """
+    serving = [node.replica for node in nodes if node.replica is not None and not node.is_waiting]
+    by_root = {replica.status().root: replica for replica in serving}
+    if len(by_root) <= 1:
+        return True
+    first, *others = by_root.values()
+    values = _read_all(first, wall_ms)
+    return all(_read_all(other, wall_ms) == values for other in others)
+
+
+def _read_all(replica: Replica, wall_ms: int) -> dict[Key, list[bytes]]:
+    found: dict[Key, list[bytes]] = {}
+    for kind in (*OF_CLIENTS, Kind.RECEIPT):
+        scan = Scan(Key(bytes([kind])))
+        while not scan.is_done:
+            found |= {
+                view.key: [value.body for value in view.values] for view in scan.step(replica, wall_ms).views
+            }
+    return found

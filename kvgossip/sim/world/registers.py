@@ -1,0 +1,21 @@
+"""Registers: the entries of keys that clients write as a whole. The history of a run is of them.
+
+Numbers that clients add to, sets and maps are judged apart (``sim/world/counter_operations.py``).
+"""
+
+from kvgossip.model.crdt.entry import Entry, merge_entries
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry
+
+Register = KvEntry | MvEntry
+
+
+def as_register(entry: Entry) -> Register:
+    """The entry of a key that clients write as a whole."""
+    assert isinstance(entry, KvEntry | MvEntry), "a client has added to a register"
+    return entry
+
+
+def merge_registers(mine: Register | None, theirs: Register) -> Register:
+    """``merge_entries``, of registers."""
+    return as_register(merge_entries(mine, theirs))

@@ -1,0 +1,37 @@
+"""Writing a whole database at once: for a repair and for a restore, which have no readers beside them."""
+
+from rocksdict import WriteBatch
+
+from kvgossip.errors import StoreError, StoreFullError
+from kvgossip.store.rocks.database import Database
+from kvgossip.store.rocks.errors import is_no_space
+from kvgossip.store.rocks.schema import Family
+
+WRITE_BYTES = 1 << 20
+
+
+class BulkWriter:
+    """Collects rows into batches. They are durable after ``Database.sync``, in the order of their writes."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._records = WriteBatch(raw_mode=True)
+        self._bytes = 0
+
+    def put(self, family: Family, key: bytes, data: bytes) -> None:
+        """Raises ``StoreError`` if the database takes no more."""
+        self._records.put(key, data, self._database.handles[family])
+        self._bytes += len(key) + len(data)
+        if self._bytes >= WRITE_BYTES:
+            self.write()
+
+    def write(self) -> None:
+        """Write what was collected. Raises ``StoreError``."""
+        try:
+            self._database.write_patiently(self._records)
+        except Exception as error:
+            path = self._database.path
+            if is_no_space(str(error)):
+                raise StoreFullError(f"no space left for the copy in {path}") from None
+            raise StoreError(f"the copy in {path} cannot be written: {error}") from None
+        self._records, self._bytes = WriteBatch(raw_mode=True), 0

@@ -1,0 +1,375 @@
+"""Opening the directory of a ``RocksStore``: its files, the limits of RocksDB, and what a crash may leave.
+
+The families are flushed atomically, so after a crash all of them are of the same moment.
+
+**The log after a crash.** A torn last record is what a power loss leaves. Nobody was told that it was stored,
+so it is cut off without a word (``rocks/log_end.py``). Other damage is a loss: the directory is opened
+point-in-time, which drops everything behind the damage, maybe acknowledged batches too. What RocksDB would
+overlook is mended first, or made visible to it (``rocks/heads.py``). ``lost_log`` then says why, and the
+node must write under a new id. A file ``LOST-LOG`` keeps the reason until the first batch under the new id is
+durable, in case the node crashes before that.
+
+**A full disk at the start.** RocksDB cannot open for writing without space. It is opened read-only, after a
+sync of the log. Without the sync reads could show rows that a power loss still takes away.
+
+**Space.** Below ``RESERVE_BYTES`` nothing is written (``rocks/limits.py``). Values need more, so that a
+compaction has room as well (``rocks/space.py``). If one fails all the same, its inputs stay. If writes stall
+then, the database is opened again once there is space.
+
+**Memory** is the memtables (at most twice ``MEMTABLE_BYTES_MAX``), one block cache for all families, in which
+indexes and filters count, and nothing that grows with the rows. ``python -m bench memory`` measures it at
+1,000,000 rows of 20-byte keys and 100-byte values.
+"""
+
+import os
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from shlex import quote
+
+from rocksdict import (
+    AccessType,
+    BlockBasedOptions,
+    Cache,
+    DBCompressionType,
+    DBRecoveryMode,
+    Options,
+    Rdict,
+    RdictIter,
+    ReadOptions,
+    Snapshot,
+    WriteBatch,
+    WriteOptions,
+)
+
+from kvgossip.errors import StoreError, StoreFullError
+from kvgossip.store.interface import TreePlace
+from kvgossip.store.rocks.compaction import COMPACTION_BYTES_MAX, Compactions, is_tight_for
+from kvgossip.store.rocks.directory import check_directory
+from kvgossip.store.rocks.errors import explained, is_damage, is_no_space
+from kvgossip.store.rocks.files import LOST_LOG, log_files, manifest_files, used_bytes
+from kvgossip.store.rocks.limits import LOG_BYTES_MAX, MEMTABLE_BYTES_MAX, free_bytes
+from kvgossip.store.rocks.record_headers import mend_heads
+from kvgossip.store.rocks.repair_swap import sync_directory
+from kvgossip.store.rocks.schema import HASH_BYTES, Family, Handles
+from kvgossip.store.rocks.wal_tail import SyncedEnd, cut_torn_record, find_lost_end
+
+CACHE_BYTES = 32 << 20
+"""The block cache of offline commands, such as a repair. A node sizes its own (``block_cache_bytes``)."""
+DELETES_WINDOW = 1_024
+"""A file is compacted soon if half of so many records in a row, or half of all, are deletes: each scan has to
+step over them."""
+QUICK_SYNC_S = 0.05
+"""On a disk that syncs within this time the log is flushed when the database is closed."""
+
+_TOLERANT = DBRecoveryMode.tolerate_corrupted_tail_records()
+
+
+class Database:
+    """An open directory: its rows as they are now, committed or not, and the way to write.
+
+    To give it up, call ``close`` and drop every iterator, snapshot and handle: RocksDB keeps the directory
+    locked as long as one of them is referenced, even by a traceback.
+    """
+
+    def __init__(
+        self, path: Path, rdict: Rdict, *, is_read_only: bool, lost_log: str | None, is_tight: bool
+    ) -> None:
+        self.path = path
+        self.is_read_only = is_read_only
+        self.lost_log = lost_log
+        self.is_closed = False
+        self._rdict = rdict
+        self._families = {family: rdict.get_column_family(family.value) for family in Family}
+        self._synced_end = SyncedEnd(path)
+        self._without_slowdown = WriteOptions()
+        self._without_slowdown.no_slowdown = True
+        self.compactions = Compactions(path, self._families, is_tight=is_tight)
+
+    @property
+    def handles(self) -> Handles:
+        return {family: self._rdict.get_column_family_handle(family.value) for family in Family}
+
+    def get(self, family: Family, key: bytes) -> bytes | None:
+        value: bytes | None = self._families[family].get(key)
+        return value
+
+    def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """The values of ``keys`` in *entries*, None where there is none."""
+        values: list[bytes | None] = self._families[Family.ENTRIES].get(list(keys))  # type: ignore[assignment]
+        return values
+
+    def get_places(self, places: Sequence[TreePlace]) -> list[bytes | None]:
+        """The values at ``places`` in *hashes*, None where there is none."""
+        names = [hash_.to_bytes(HASH_BYTES, "big") + key for hash_, key in places]  # ``place_name``
+        values: list[bytes | None] = self._families[Family.HASHES].get(names)  # type: ignore[arg-type,assignment]
+        return values
+
+    def rows(self, family: Family, end: bytes | None = None) -> RdictIter:
+        """An iterator of the rows below ``end``.
+
+        It has no lower bound: rocksdict 0.3.29 would take that for an upper one.
+        """
+        options = ReadOptions()
+        if end is not None:
+            options.set_iterate_upper_bound(end)
+        return self._families[family].iter(options)
+
+    def rows_once(self, family: Family) -> RdictIter:
+        """``rows`` for a walk over all of them, which does not take the place of others in the cache."""
+        options = ReadOptions()
+        options.fill_cache(False)  # type: ignore[call-arg]  # the stub of rocksdict 0.3.29 lacks the argument
+        options.set_background_purge_on_iterator_cleanup(True)  # or whoever drops it deletes old files
+        return self._families[family].iter(options)
+
+    def snapshot(self, family: Family) -> Snapshot:
+        return self._families[family].snapshot()
+
+    def write(self, batch: WriteBatch) -> None:
+        """Write ``batch`` to the log, without a sync.
+
+        Raises at once in a write stall, because RocksDB would wait with the interpreter lock held.
+        """
+        self._rdict.write(batch, self._without_slowdown)
+
+    def write_patiently(self, batch: WriteBatch) -> None:
+        """Write ``batch`` to the log, without a sync, and wait while RocksDB is in a write stall.
+
+        All other threads stand still meanwhile, so this is for programs that have none, such as a repair.
+        """
+        self._rdict.write(batch)
+
+    def sync(self) -> None:
+        """Wait until the log is on the disk. Does not hold the interpreter lock."""
+        end = self._synced_end.measure()
+        self._rdict.flush_wal(True)
+        self._synced_end.note(end)
+
+    def compact(self) -> int:
+        """Drop from the files what was replaced. Does not hold the interpreter lock.
+
+        Returns what ``Compactions.run`` does. Raises ``StoreError`` if it fails or the database is closed.
+        """
+        with self.compactions.lock:  # so that the database is not closed meanwhile
+            self._check_open()
+            failures = self.background_error_count()
+
+        def check() -> None:
+            self._check_open()
+            reason = self._why_stopped()
+            if reason is None and self.background_error_count() > failures:
+                reason = f"see LOG in {self.path}"
+            if reason is not None:
+                raise StoreError(
+                    f"a compaction failed: {reason}. If the disk is full, free some space. If a file is"
+                    f" damaged, stop this node and run `kvgossip repair --data-dir {quote(str(self.path))}`"
+                )
+
+        return self.compactions.run(check)
+
+    @property
+    def sequence(self) -> int:
+        """The number of the last write. Equal before and after an opening if nothing was lost or added."""
+        return self._rdict.latest_sequence_number()
+
+    def is_compacting(self) -> bool:
+        return bool(self._rdict.property_int_value("rocksdb.num-running-compactions"))
+
+    def background_error_count(self) -> int:
+        """Failed flushes and compactions since the opening."""
+        return self._rdict.property_int_value("rocksdb.background-errors") or 0
+
+    def forget_lost_log(self) -> None:
+        """To be called when a batch under a new id is durable: the next start need not take another."""
+        if self.lost_log is not None:
+            self.lost_log = None
+            with suppress(OSError):  # then the next start takes one more id, which does no harm
+                (self.path / LOST_LOG).unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Give up the directory. Waits for a flush that is under way, without the interpreter lock.
+
+        Every committed batch is in the log already, and the next opening reads it. ``Rdict.close`` and the
+        end of each family flush it, so that the next start has less to do. That takes a dozen syncs in a row,
+        too long on a slow disk. RocksDB leaves it out once background work has been cancelled
+        (``shutting_down_`` in its ``db/db_impl/db_impl.cc``). The same ends a compaction, at any moment.
+        """
+        self.is_closed = True
+        if not self.is_read_only and (self.compactions.lock.locked() or not self._syncs_quickly()):
+            with suppress(Exception):  # closed already
+                self._rdict.cancel_all_background(False)
+        with self.compactions.lock:  # it references the database
+            pass
+        self._families.clear()
+        with suppress(Exception):  # it says that there was no flush, and closes
+            self._rdict.close()
+        self._synced_end.close()
+
+    def _check_open(self) -> None:
+        if self.is_closed:
+            raise StoreError(f"the database in {self.path} is closed")
+
+    def _why_stopped(self) -> str | None:
+        """Why RocksDB does nothing until it is opened again, as after a damaged block; None if it works."""
+        try:
+            self._rdict.flush()  # of the family "default", which is always empty
+        except Exception as error:  # of the library, without a class of its own
+            return str(error)
+        return None
+
+    def _syncs_quickly(self) -> bool:
+        began_s = time.monotonic()
+        try:
+            self.sync()
+        except Exception:  # of the library, without a class of its own: the disk has failed, or it is closed
+            return False
+        return time.monotonic() - began_s < QUICK_SYNC_S
+
+
+def open_database(path: Path, cache_bytes: int = CACHE_BYTES) -> Database:
+    """Open, or make, the database in ``path``.
+
+    Raises ``StoreError`` (``StoreFullError`` if there is no space even to make it), with one line of text.
+    """
+    check_directory(path)
+    try:
+        return _open(path, cache_bytes)
+    except StoreError:
+        raise
+    except Exception as error:
+        raise explained(path, str(error)) from None
+
+
+def open_for_reading(path: Path, cache_bytes: int) -> Database:
+    """Open a database read-only, also while it is open for writing. Raises ``StoreError``."""
+    try:
+        return _open_read_only(path, None, cache_bytes)
+    except StoreError:
+        raise
+    except Exception as error:
+        raise explained(path, str(error)) from None
+
+
+def open_past_damage(path: Path) -> Database:
+    """Open a database for a repair, although files are damaged. Reading a row that was in them raises.
+
+    RocksDB may skip records of the log without an error, so the node must write under a new id. Raises
+    ``StoreError`` if a file that names the others is damaged.
+    """
+    try:
+        damage = "files were damaged, and records of the log may have been skipped"
+        _note_lost_log(path, damage)
+        for file in (*manifest_files(path), *log_files(path)):
+            mend_heads(file)
+        return _open_with(path, DBRecoveryMode.point_in_time(), damage, CACHE_BYTES, is_checked=False)
+    except Exception as error:
+        raise explained(path, str(error)) from None
+
+
+def _open(path: Path, cache_bytes: int) -> Database:
+    marker = path / LOST_LOG
+    lost_log = (marker.read_text() or "unknown damage") if marker.exists() else None
+    for log in log_files(path):
+        mend_heads(log)
+    damage, is_cut = find_lost_end(path), False
+    while damage is None:
+        try:
+            return _open_with(path, _TOLERANT, lost_log, cache_bytes)
+        except Exception as error:
+            reason = str(error)
+        if is_no_space(reason):
+            return _open_read_only(path, lost_log, cache_bytes)
+        if not is_damage(reason):
+            raise explained(path, reason)
+        if is_cut or not cut_torn_record(path):
+            damage = reason
+        is_cut = True
+    try:
+        _note_lost_log(path, damage)
+    except OSError:
+        return _open_read_only(path, damage, cache_bytes)
+    return _open_with(path, DBRecoveryMode.point_in_time(), damage, cache_bytes)
+
+
+def _note_lost_log(path: Path, damage: str) -> None:
+    (path / LOST_LOG).write_text(damage)
+    sync_directory(path)
+
+
+def _open_read_only(path: Path, lost_log: str | None, cache_bytes: int) -> Database:
+    if not (path / "CURRENT").exists():
+        raise StoreFullError(f"no space left to create a database in {path}: free some and start again")
+    for log in log_files(path):
+        _sync_file(log)
+    # Point-in-time mode opens any log, damaged or not. The next opening for writing looks for damage.
+    return _open_with(path, DBRecoveryMode.point_in_time(), lost_log, cache_bytes, is_read_only=True)
+
+
+def _sync_file(path: Path) -> None:
+    try:
+        with path.open("rb") as file:
+            os.fsync(file.fileno())
+    except OSError as error:
+        raise StoreError(f"{path} cannot be synced, so its data is not served: {error.strerror}") from None
+
+
+def _open_with(
+    path: Path,
+    recovery: DBRecoveryMode,
+    lost_log: str | None,
+    cache_bytes: int,
+    *,
+    is_read_only: bool = False,
+    is_checked: bool = True,
+) -> Database:
+    cache = Cache(cache_bytes)
+    # Hashes and digests are random: trying to compress them costs time and gains nothing.
+    families = {
+        family.value: _options(cache, recovery, is_compressed=family is not Family.HASHES)
+        for family in Family
+    }
+    options = _options(cache, recovery, is_compressed=True)
+    options.set_paranoid_checks(is_checked)
+    families["default"] = options
+    is_tight = is_tight_for(used_bytes(path), free_bytes(path))
+    if is_tight:  # until the first batch finds room
+        for each in families.values():
+            each.set_disable_auto_compactions(True)
+    access = AccessType.read_only(False) if is_read_only else AccessType.read_write()
+    rdict = Rdict(str(path), options, families, access)
+    return Database(path, rdict, is_read_only=is_read_only, lost_log=lost_log, is_tight=is_tight)
+
+
+def _options(cache: Cache, recovery: DBRecoveryMode, *, is_compressed: bool) -> Options:
+    table = BlockBasedOptions()
+    table.set_block_cache(cache)
+    table.set_block_size(4 << 10)  # a read of a random key costs a block
+    table.set_bloom_filter(10, False)  # merges often look for keys that are not there
+    table.set_cache_index_and_filter_blocks(True)
+    table.set_pin_l0_filter_and_index_blocks_in_cache(True)
+    table.set_format_version(5)
+
+    options = Options(raw_mode=True)
+    options.create_if_missing(True)
+    options.create_missing_column_families(True)
+    options.set_atomic_flush(True)
+    options.set_wal_recovery_mode(recovery)
+    options.set_db_write_buffer_size(MEMTABLE_BYTES_MAX)
+    options.set_write_buffer_size(MEMTABLE_BYTES_MAX)
+    options.set_max_total_wal_size(LOG_BYTES_MAX)
+    options.set_memtable_whole_key_filtering(True)  # most reads are of what is on the disk
+    options.set_memtable_prefix_bloom_ratio(0.05)
+    options.set_block_based_table_factory(table)
+    options.set_compression_type(DBCompressionType.lz4() if is_compressed else DBCompressionType.none())
+    options.set_target_file_size_base(8 << 20)
+    options.set_max_bytes_for_level_base(16 << 20)
+    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)
+    options.add_compact_on_deletion_collector_factory(DELETES_WINDOW, DELETES_WINDOW // 2, 0.5)
+    options.set_max_background_jobs(2)
+    options.set_max_open_files(512)
+    options.set_keep_log_file_num(2)  # RocksDB's own log messages, not the write-ahead log
+    options.set_max_log_file_size(1 << 20)
+    options.set_stats_dump_period_sec(0)
+    options.set_stats_persist_period_sec(0)
+    return options
