@@ -97,7 +97,7 @@ fuzz-frames: setup ## twenty minutes of malicious frames from an authenticated p
 	$(BIN)/python -m tests.faults.frame_fuzzing --seconds 1200
 
 fuzz-paths: setup ## twenty minutes of comparing the API's fast path with its general path
-	$(BIN)/python -m tests.api.two_paths --seconds 1200
+	$(BIN)/python -m tests.api.fast_path_fuzzing --seconds 1200
 
 clean: ## remove .venv and caches
 	rm -rf $(VENV) .mypy_cache .pytest_cache .ruff_cache .hypothesis build *.egg-info

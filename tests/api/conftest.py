@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvgossip.api.fast_path import ShortPath
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 
 @pytest.fixture(scope="module", autouse=True, params=["short", pytest.param("long", marks=pytest.mark.long)])

@@ -33,9 +33,9 @@ from kvgossip.api.keys.json_lines import LINES_MEDIA
 from kvgossip.api.keys.watch import WAIT_S_MAX
 from kvgossip.api.streaming_response import EVENTS_MEDIA
 from kvgossip.cli.local_cluster import LocalCluster
-from tests.api.served import OF_THE_CONNECTION
-from tests.drawing import drawn
+from tests.api.server import OF_THE_CONNECTION
 from tests.faults.memory import MemoryWatch
+from tests.hypothesis_inputs import drawn
 
 CHECKS: list[CheckFunction] = [
     not_a_server_error,

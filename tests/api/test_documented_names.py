@@ -8,8 +8,8 @@ import pytest
 
 from kvgossip.runtime.member_feed import MemberEventKind
 from kvgossip.runtime.node import Node
-from tests.api.operators.test_members import QUICK, joined, until
-from tests.api.served import memory_node, serving
+from tests.api.admin.test_members import QUICK, joined, until
+from tests.api.server import memory_node, serving
 from tests.docs.markdown import ROOT, read, rows, section
 
 EVENTS = section(read("docs/OPERATORS-API.md"), "Membership events")

@@ -14,9 +14,9 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.service import ranges
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.operations import write_each
-from tests.api.operators.test_backup import until
-from tests.api.served import Served, memory_node, serving
-from tests.api.trusting_guard import ask, trusting_node
+from tests.api.admin.test_backup import until
+from tests.api.fake_authenticator import ask, trusting_node
+from tests.api.server import Served, memory_node, serving
 
 EVERYTHING = "write,operate"
 COMMON = ("ts", "level", "event", "node", "cluster")

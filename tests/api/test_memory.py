@@ -13,7 +13,7 @@ import pytest
 from kvgossip.api.keys import watch
 from kvgossip.config import Tuning
 from kvgossip.runtime import stream_budget
-from tests.api.served import TIMEOUT_S, Served, memory_node, read_to_end, serving
+from tests.api.server import TIMEOUT_S, Served, memory_node, read_to_end, serving
 from tests.faults.calls import until
 
 MB = 1_000_000

@@ -7,7 +7,7 @@ import pytest
 from kvgossip.api.routes.openapi import name_of
 from kvgossip.api.routes.openapi_components import PARAMETERS
 from kvgossip.api.routes.table import EXACT, NAMED, TABLE, find_place
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 RNG_SEED = 3
 EXAMPLES = 8

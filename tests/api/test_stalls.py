@@ -10,7 +10,7 @@ from kvgossip.api.http_server.chunked_body import _ends
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.group_commit import Staging
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 LARGE = b"x" * (1 << 20)
 

@@ -2,7 +2,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,7 @@ from kvgossip.cli.cluster.status_format import describe
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from tests.api.served import Served
+from tests.api.server import Served
 
 Captured = pytest.CaptureFixture[bytes]
 Run = Callable[..., int]

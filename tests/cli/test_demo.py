@@ -21,7 +21,7 @@ from kvgossip.cli.demo.expected_state import Ledger
 from kvgossip.cli.demo.verification import Proof, compare_all
 from kvgossip.cli.demo.view import LiveView, Row
 from kvgossip.client.http.request import Reply
-from tests.api.served import Served
+from tests.api.server import Served
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
 pytestmark = pytest.mark.long

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.cli.processes import ROOT, TIMEOUT_S
 from tests.cli.terminal import on_terminal
 

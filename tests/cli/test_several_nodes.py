@@ -17,7 +17,7 @@ from kvgossip.cli.flags.nodes import ABOUT_ONE_NODE, TIMEOUT_S, Nodes
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.client import listings
-from tests.api.served import Served
+from tests.api.server import Served
 
 Captured = pytest.CaptureFixture[str]
 NOBODY = "http://127.0.0.1:1"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.cli.main import main
-from tests.api.served import Served
+from tests.api.server import Served
 from tests.cli.processes import TIMEOUT_S
 
 needs_dev_full = pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")

@@ -10,7 +10,7 @@ from termios import TIOCSWINSZ
 import pytest
 
 from kvgossip.cli.terminal.output import print_rows, table_lines
-from tests.api.served import Served
+from tests.api.server import Served
 from tests.cli.processes import ROOT, TIMEOUT_S
 
 HEADER = ("NODE", "ZONE", "HEALTH")

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvgossip
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 TIMEOUT_S = 30.0
 

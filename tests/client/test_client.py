@@ -23,7 +23,7 @@ from kvgossip.client.async_client import AsyncMv
 from kvgossip.client.client import Mv
 from kvgossip.client.http.async_pool import REQUESTS_MAX
 from kvgossip.client.web_session import read_for
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.cli.test_several_nodes import NOBODY, hang_up, server
 from tests.faults.calls import until
 

@@ -9,7 +9,7 @@ import pytest
 
 import kvgossip
 from kvgossip.client.collections import Map, Set
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.client.test_arguments import collections
 
 VALUES = {

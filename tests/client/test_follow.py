@@ -13,7 +13,7 @@ import pytest
 from kvgossip import AsyncClient, Client, NotReached
 from kvgossip.client.http import failover as fail_over
 from kvgossip.node.watches import cursor as watch
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.cli.test_several_nodes import NOBODY
 from tests.faults.calls import until
 

@@ -13,7 +13,7 @@ from kvgossip.errors import EncodingError
 from kvgossip.node.history.recorder import Recorder
 from kvgossip.service.history import revert, versions
 from tests.client.conftest import Blocking
-from tests.client.moments import moment
+from tests.client.timestamps import moment
 
 LARGE = bytes(range(256)) * 40
 

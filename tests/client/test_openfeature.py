@@ -10,7 +10,7 @@ import kvgossip.openfeature
 from kvgossip import Client, NotReached
 from kvgossip.node.watches import cursor as watch
 from kvgossip.openfeature import Flags
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.faults.calls import until
 
 

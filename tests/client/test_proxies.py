@@ -14,7 +14,7 @@ from kvgossip.client.errors import NoNode
 from kvgossip.client.following import reconnect_policy as reconnecting
 from kvgossip.client.http import failover as fail_over
 from kvgossip.client.http.request import Request
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.cli.test_several_nodes import Handler, hang_up, problem, said, server, url_of
 from tests.faults.calls import until
 from tests.security.accounts import token, write_accounts

@@ -12,7 +12,7 @@ import pytest
 from kvgossip.config import Tuning
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.transport.websocket import bind
-from tests.api.served import TIMEOUT_S, Served, memory_node, serving
+from tests.api.server import TIMEOUT_S, Served, memory_node, serving
 from tests.faults.conftest import need
 
 pytestmark = pytest.mark.clients

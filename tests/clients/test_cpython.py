@@ -14,7 +14,7 @@ from types import FunctionType
 import pytest
 
 import kvgossip
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.faults.conftest import cannot_run
 
 pytestmark = pytest.mark.clients

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from kvgossip import AsyncClient, Client
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.clients.nginx import PASSWORD, USER, proxy
 from tests.clients.senders import SENDERS, Send, Target
 from tests.faults.conftest import need

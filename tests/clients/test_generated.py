@@ -7,7 +7,7 @@ from shutil import copytree
 
 import pytest
 
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.faults.conftest import need
 
 pytestmark = pytest.mark.clients

@@ -10,7 +10,7 @@ from threading import Event
 import pytest
 
 from kvgossip import Client, NotReached, TooFewCopies
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.faults.calls import until
 
 pytestmark = pytest.mark.clients

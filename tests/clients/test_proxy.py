@@ -18,7 +18,7 @@ from kvgossip.cli.main import main
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.clients.nginx import ONLY_KEYS, PASSWORD, READS, SITE, TLS_TO_NODES, USER, proxy
 from tests.clients.senders import TIMEOUT_S, Answer, Target, basic, by_curl, by_requests
 from tests.faults.conftest import need

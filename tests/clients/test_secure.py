@@ -18,7 +18,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.api.served import TIMEOUT_S, Served, serving
+from tests.api.server import TIMEOUT_S, Served, serving
 from tests.clients.browser import Site, site, trust, visit
 from tests.clients.senders import SENDERS, Send, Target
 from tests.faults.conftest import need

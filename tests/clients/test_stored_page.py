@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.clients.browser import FLAGS, TIMEOUT_S
 
 pytestmark = pytest.mark.clients

@@ -8,7 +8,7 @@ from threading import Thread
 import pytest
 
 from kvgossip.cli.local_cluster import free_addresses
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.cli.processes import command
 from tests.clients.browser import TIMEOUT_S, site, visit
 from tests.clients.nginx import MAIN

@@ -19,7 +19,7 @@ from bench.filled import VALUE_BYTES, name_of
 from bench.peer_servers import CONSUL, ETCD, H2LOAD, REDIS, Deployment, choose_servers, is_installed, running
 from bench.redis import TARGETS_MIN, compare, with_pipeline_ratios
 from kvgossip import Client as PythonClient
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 
 KEYS = 20
 GET, PUT = Get(b"k", b"value"), Put(b"k", b"value")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.docs.markdown import blocks, read
 from tests.docs.nodes import has_curl, run_page
 

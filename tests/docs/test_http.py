@@ -11,7 +11,7 @@ from kvgossip.api.http import body
 from kvgossip.api.http_server import connection, head_parser
 from kvgossip.runtime.listeners import listener
 from kvgossip.service import idempotency
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.docs.console import fits
 from tests.docs.markdown import read, rows, scripts, section
 from tests.docs.nodes import has_curl, run_section

@@ -11,7 +11,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvgossip.api.http import health
-from tests.api.served import Served, disk_node, memory_node, serving
+from tests.api.server import Served, disk_node, memory_node, serving
 from tests.docs.markdown import read, rows, section
 from tests.security.accounts import token, write_accounts
 

@@ -3,7 +3,7 @@
 import inspect
 
 from kvgossip.client import errors
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.docs.markdown import blocks, read, rows, section
 
 PAGE = read("docs/PYTHON.md")

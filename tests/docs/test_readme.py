@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from bench.report import read_results
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.docs.console import Shell, fits
 from tests.docs.markdown import ROOT, read, rows, scripts, section
 from tests.docs.nodes import has_curl, has_redis_cli, on_free_ports, run_section, shell

@@ -24,11 +24,11 @@ from hypothesis import strategies as st
 
 from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
 from kvgossip.runtime.transport.websocket import OPENING_TIMEOUT_S
-from tests.drawing import drawn
 from tests.faults.calls import Client, get, put, status
 from tests.faults.hostile_frames import BROKEN, FRAMES, ask_root, decoded, is_hello, may_write, proven
 from tests.faults.memory import MemoryWatch
 from tests.faults.raw_peer import RawPeer, cluster_secret
+from tests.hypothesis_inputs import drawn
 
 READ_S_MAX = 5.0
 GROWN_BYTES_MAX = 64 << 20

@@ -20,7 +20,7 @@ from kvgossip.model.ids import Generation, Key, Kind, ReplicaId, StartNumber, ch
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.faults.raw_peer import NOBODY, RawPeer, cluster_secret
-from tests.model.values import ENTRIES, mutated
+from tests.model.strategies import ENTRIES, mutated
 from tests.wire import strategies as wire
 from tests.wire.test_golden import GOLDEN
 

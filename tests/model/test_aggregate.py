@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from kvgossip.errors import EncodingError
 from kvgossip.model.aggregate import COUNT_MAX, MASS_MIN, METRICS, NO_MASS, Estimate, Mass, mass_of
 from kvgossip.model.member import NUMBER_MAX, Load
-from tests.model.values import LAWS
+from tests.model.strategies import LAWS
 
 numbers = st.sampled_from([0, 1, 2, 1_000, 1 << 53, NUMBER_MAX])
 loads = st.builds(Load, *(numbers for _ in METRICS))

@@ -25,7 +25,7 @@ from kvgossip.model.member import (
     MemberState,
     Standing,
 )
-from tests.model.values import LAWS, member_rows, members, mutated, standings
+from tests.model.strategies import LAWS, member_rows, members, mutated, standings
 
 MEMBER = Member(
     replica=ReplicaId(7),

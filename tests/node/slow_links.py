@@ -7,7 +7,7 @@ from kvgossip.model.ids import Address
 from kvgossip.runtime.transport.send_queue import ByteBudget, SendQueue
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
-from tests.node.hand import Hand
+from tests.node.manual_replica import Hand
 
 
 class _Direction:

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.model.aggregate import METRICS
 from kvgossip.node.health import Vitals
-from tests.node.hand import Hand, kv, run
+from tests.node.manual_replica import Hand, kv, run
 
 NODES = 5
 

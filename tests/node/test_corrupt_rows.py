@@ -16,7 +16,7 @@ from kvgossip.node.interface.results import Written
 from kvgossip.store.interface import Batch
 from kvgossip.store.memory import MemoryStore
 from kvgossip.wire import messages as m
-from tests.node.hand import SECRET, Hand, kv, mv, run
+from tests.node.manual_replica import SECRET, Hand, kv, mv, run
 
 
 class RottenStore(MemoryStore):

@@ -23,7 +23,7 @@ from kvgossip.node.replication.write_acks import Goal
 from kvgossip.node.watches.cursor import News, Target, Watch
 from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
 from kvgossip.wire.messages import WriteAsk
-from tests.node.hand import Hand, kv, run
+from tests.node.manual_replica import Hand, kv, run
 
 AWAY, OTHER = Address("away:1"), Address("n2:1")
 R9 = ReplicaId(9)

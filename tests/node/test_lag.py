@@ -23,7 +23,7 @@ from kvgossip.node.write_path.operations import Write
 from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire import codec
 from kvgossip.wire.messages import RumorPush
-from tests.node.hand import WALL_MS, Hand, kv, roots, with_tuning
+from tests.node.manual_replica import WALL_MS, Hand, kv, roots, with_tuning
 from tests.suites import long
 
 STEP_MS = 20

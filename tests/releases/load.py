@@ -16,8 +16,8 @@ from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import ACKNOWLEDGED, Answer, Client
 from tests.releases.history import Stamp, Write, find_wrong
 from tests.releases.nodes import wait_until
-from tests.releases.seen import siblings, target
 from tests.releases.typed_load import TypedClient
+from tests.releases.visible_state import siblings, target
 
 CLIENTS = 3
 PAUSE_S = 0.02

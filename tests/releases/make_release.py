@@ -35,7 +35,7 @@ from tests.releases.nodes import (
 )
 from tests.releases.redis_values import check_redis_values, redis_flags, write_redis_values
 from tests.releases.release import RELEASES, Release
-from tests.releases.seen import (
+from tests.releases.visible_state import (
     KINDS,
     Contents,
     Directory,

@@ -27,7 +27,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.releases.nodes import Code
-from tests.releases.seen import Contents
+from tests.releases.visible_state import Contents
 
 PRESENT = Code(Path(os.environ.get("NEW_CODE") or Path(__file__).parents[2]).resolve())
 

@@ -11,7 +11,7 @@ from tests.faults.calls import Client, call, status
 from tests.releases.nodes import DEADLINE_S, MixedCluster
 from tests.releases.redis_values import check_redis_values, redis_flags
 from tests.releases.release import FIRST, PRESENT, SECOND, Release, unpack
-from tests.releases.seen import (
+from tests.releases.visible_state import (
     KINDS,
     Directory,
     Handed,

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
-from tests.between import Decrypter, running
 from tests.faults.calls import put, status
+from tests.middleboxes import Decrypter, running
 from tests.releases.nodes import DEADLINE_S, Code, MixedCluster, know_each_other, wait_until
 from tests.releases.release import PRESENT, THIRD, Release
 from tests.security.certificates import write_authority, write_certificate

@@ -7,7 +7,7 @@ import pytest
 from tests.faults.calls import Client
 from tests.releases.nodes import Code, MixedCluster
 from tests.releases.release import PRESENT
-from tests.releases.seen import read_watch
+from tests.releases.visible_state import read_watch
 
 pytestmark = pytest.mark.long
 

@@ -14,7 +14,7 @@ from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.transport.websocket import bind
-from tests.api.served import TIMEOUT_S, Served, serving
+from tests.api.server import TIMEOUT_S, Served, serving
 from tests.faults.calls import until
 
 

@@ -8,7 +8,7 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CommitRefusedError, StoreFullError
 from kvgossip.resp import pipeline
 from kvgossip.resp.commands import transactions
-from tests.api.served import TIMEOUT_S
+from tests.api.server import TIMEOUT_S
 from tests.resp.port import redis_port
 
 

@@ -9,7 +9,7 @@ from kvgossip.config import Tuning
 from kvgossip.runtime import startup as start
 from kvgossip.runtime.memory_limit import choose_sizes, read_memory_limit
 from kvgossip.store.rocks import database as opening
-from tests.api.served import disk_node, serving
+from tests.api.server import disk_node, serving
 
 MIB = 1 << 20
 V1, V2 = "cgroup cgroup rw,memory", "cgroup2 cgroup2 rw"

@@ -17,9 +17,9 @@ from kvgossip.model.permissions import Act, Right
 from kvgossip.model.tokens.session_token import Session, encode_session
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.operations import Add, Touch, Write
-from tests.api.served import TIMEOUT_S, memory_node, serving
-from tests.api.trusting_guard import TrustingGuard
-from tests.api.two_paths import DATE, Wire
+from tests.api.fake_authenticator import TrustingGuard
+from tests.api.fast_path_fuzzing import DATE, Wire
+from tests.api.server import TIMEOUT_S, memory_node, serving
 from tests.faults.calls import until
 from tests.runtime.peers import until as soon
 

@@ -18,7 +18,7 @@ from kvgossip.cli.watch.event_stream import follow
 from kvgossip.client.retry import remove
 from kvgossip.node.lifecycle import bootstrap as catching_up
 from kvgossip.node.replica import Replica
-from tests.api.served import TIMEOUT_S
+from tests.api.server import TIMEOUT_S
 from tests.faults.calls import until
 from tests.resp.port import Error, redis_port
 

@@ -43,7 +43,7 @@ from kvgossip.sim.world.frames import FrameContents
 from kvgossip.sim.world.history import Operation
 from kvgossip.sim.world.scheduler import SECOND
 from kvgossip.store.interface import Batch
-from tests.sim.story import KV, MV, Story, clock, dot, kv, mv, seen
+from tests.sim.scripted_history import KV, MV, Story, clock, dot, kv, mv, seen
 
 A1, A2, A3, B1, B2 = dot(1, 1), dot(1, 2), dot(1, 3), dot(2, 1), dot(2, 2)
 

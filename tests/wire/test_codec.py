@@ -16,8 +16,8 @@ from kvgossip.model.ids import ROW_KEY_BYTES_MAX, Address, Generation, Key, Repl
 from kvgossip.model.member import Member, Standing
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
-from tests.drawing import examples
-from tests.model.values import LAWS, mutated
+from tests.hypothesis_inputs import examples
+from tests.model.strategies import LAWS, mutated
 from tests.wire.strategies import MESSAGES, messages, news
 
 VERSION = bytes([WIRE_VERSION])

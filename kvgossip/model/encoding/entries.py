@@ -2,7 +2,7 @@
 
 All numbers are big-endian and of fixed width, sequences are sorted, and the decoder accepts exactly what the
 encoder makes, so there is nothing to normalise and no second encoding of anything. The first byte is the
-version of the format. ``tests/model/test_golden.py`` fails if any of these bytes change.
+version of the format. ``tests/model/encoding/test_golden.py`` fails if any of these bytes change.
 
     kv     = version flags stamp replica counter [expires] [touch] type-length type body
     touch  = stamp replica counter expires

@@ -6,7 +6,7 @@ from typing import Any, cast
 import pytest
 
 from kvgossip.api.batches import handler as batch
-from tests.api.served import Served
+from tests.api.server import Served
 
 PUT = b'{"op": "put", "key": "files/a", "value": "1"}'
 GET = b'{"op": "get", "key": "files/a"}'

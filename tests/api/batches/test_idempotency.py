@@ -7,8 +7,8 @@ from uuid import uuid4
 import pytest
 
 from kvgossip.service import idempotency
-from tests.api.batches.test_batch import Line, answers, problem
-from tests.api.served import Served
+from tests.api.batches.test_handler import Line, answers, problem
+from tests.api.server import Served
 
 
 @pytest.fixture

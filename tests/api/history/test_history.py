@@ -11,9 +11,9 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.history.policy import Policies
 from kvgossip.service.history import policies, revert
 from kvgossip.service.history.parsing import format_time, parse_time_ms
-from tests.api.operators.test_members import QUICK, joined, until
-from tests.api.served import memory_node, serving
-from tests.api.trusting_guard import ask, trusting_node
+from tests.api.admin.test_members import QUICK, joined, until
+from tests.api.fake_authenticator import ask, trusting_node
+from tests.api.server import memory_node, serving
 from tests.faults.calls import until as wait_until
 from tests.resp.port import redis_port
 

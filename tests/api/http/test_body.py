@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip.api.http import body as body_module
 from kvgossip.config import CONTENT_TYPE_BYTES_MAX, VALUE_BYTES_MAX
-from tests.api.served import Served, read_to_end
+from tests.api.server import Served, read_to_end
 
 
 def chunks(size: int) -> Iterator[bytes]:

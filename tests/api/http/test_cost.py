@@ -17,8 +17,8 @@ import pytest
 from kvgossip.api.connections import Connections
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from tests.api.served import memory_node
-from tests.api.two_paths import Wire
+from tests.api.fast_path_fuzzing import Wire
+from tests.api.server import memory_node
 from tests.security.accounts import basic, password, token, write_accounts
 
 GET = b"GET /v1/kv/k/%018d HTTP/1.1\r\nHost: n\r\n\r\n"

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.service.duration import parse_duration_ms
-from tests.api.served import Served
+from tests.api.server import Served
 
 
 @pytest.mark.parametrize(

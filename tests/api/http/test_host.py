@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.api.http.host import is_host
-from tests.api.served import Served
+from tests.api.server import Served
 
 VALID = [
     *("", "n1", "n1:7700", "localhost:", "127.0.0.1:7700", "[::1]", "[::1]:7700", "[fe80::1%25eth0]:7700"),

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.query import parse_query, read_flag
-from tests.api.served import Served
+from tests.api.server import Served
 
 
 def test_an_unknown_parameter_is_400_with_what_was_meant(served: Served) -> None:

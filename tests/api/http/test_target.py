@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from kvgossip.api.http.problem import ProblemError
 from kvgossip.api.http.target import decode_name, split_target
-from tests.api.served import Served
+from tests.api.server import Served
 
 
 @pytest.mark.long

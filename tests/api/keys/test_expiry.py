@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.node.interface.effects import Now
 from kvgossip.service.validation import TTL_S_MAX
-from tests.api.served import Served
+from tests.api.server import Served
 
 
 def at_a_later_time(served: Served, monkeypatch: pytest.MonkeyPatch, later_ms: int) -> None:

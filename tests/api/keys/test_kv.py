@@ -5,7 +5,7 @@ import time
 import pytest
 
 from kvgossip.model.ids import Kind, make_key
-from tests.api.served import Served
+from tests.api.server import Served
 
 
 def test_put_is_201_for_a_new_value_and_204_afterwards(served: Served) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from kvgossip.node.read_path import scan
 from kvgossip.service import ranges
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 NAMES = ["a", "a/1", "a/2", "a/b/1", "a/b/2", "a0", "b", "b/", "c//d", "ä/1", "\x00", "\U0001f600"]
 KINDS = ["kv", "mv"]

@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 
 from kvgossip.config import SIBLINGS_MAX, VALUE_BYTES_MAX
-from tests.api.served import Answer, Served
+from tests.api.server import Answer, Served
 
 
 def siblings_of(answer: Answer) -> list[dict[str, str]]:

@@ -4,7 +4,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.api.served import TIMEOUT_S, Answer, Served
+from tests.api.server import TIMEOUT_S, Answer, Served
 
 KINDS = ("kv", "mv")
 ABSENT = '"0123456789abcdef0123456789abcdef"'

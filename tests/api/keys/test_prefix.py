@@ -9,7 +9,7 @@ import pytest
 from kvgossip.errors import CorruptRowError
 from kvgossip.node.read_path import scan
 from kvgossip.service import ranges
-from tests.api.served import Answer, Served
+from tests.api.server import Answer, Served
 
 KINDS = ["kv", "mv"]
 LINES = {"Accept": "application/x-ndjson"}

@@ -15,8 +15,8 @@ from kvgossip.node.interface.results import Refusal, Refused
 from kvgossip.node.read_path import range_delete, scan
 from kvgossip.node.write_path.operations import Write
 from kvgossip.runtime.engine import Reply
-from tests.api.operators.test_members import QUICK, joined, until
-from tests.api.served import Served, memory_node, serving
+from tests.api.admin.test_members import QUICK, joined, until
+from tests.api.server import Served, memory_node, serving
 
 KINDS = ["kv", "mv"]
 

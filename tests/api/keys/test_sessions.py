@@ -13,7 +13,7 @@ from kvgossip.model.causality.dot import parse_dot
 from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.tokens.session_token import decode_session
 from kvgossip.node.gc import coordinator as retirement
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.faults.calls import until
 
 

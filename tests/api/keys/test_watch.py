@@ -14,7 +14,7 @@ from kvgossip.model.ids import Kind, ReplicaId, make_key
 from kvgossip.model.tokens.watch_token import Seen, encode_token
 from kvgossip.node.watches.cursor import Target
 from kvgossip.runtime import watch_feed as key_feed
-from tests.api.served import TIMEOUT_S, Served, memory_node, serving
+from tests.api.server import TIMEOUT_S, Served, memory_node, serving
 from tests.faults.calls import until
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import uvloop
 
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 TIMEOUT_S = 60.0
 SMALL = ("--keys", "120", "--differences", "40", "--duration", "100ms")

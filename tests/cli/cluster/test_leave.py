@@ -12,7 +12,7 @@ import pytest
 from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
 

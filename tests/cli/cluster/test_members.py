@@ -19,8 +19,8 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState, Standing
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.wire.messages import Record
-from tests.api.operators.test_members import QUICK, joined, members_of, until
-from tests.api.served import Served, memory_node, serving
+from tests.api.admin.test_members import QUICK, joined, members_of, until
+from tests.api.server import Served, memory_node, serving
 from tests.cli.processes import TIMEOUT_S, command, end, read_until
 
 Captured = pytest.CaptureFixture[str]

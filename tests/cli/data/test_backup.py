@@ -34,9 +34,9 @@ from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Kind, make_key
 from kvgossip.store.backup_format import BackupReader
 from kvgossip.store.rocks.store import RocksStore
-from tests.api.operators.test_backup import until
-from tests.api.served import Served, disk_node, memory_node, serving
-from tests.store.test_backup_file import ABOUT, GOLDEN, ONE, made
+from tests.api.admin.test_backup import until
+from tests.api.server import Served, disk_node, memory_node, serving
+from tests.store.test_backup_format import ABOUT, GOLDEN, ONE, made
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., int]

@@ -11,7 +11,7 @@ import pytest
 from kvgossip.cli.data.batch import with_lf_line_ends
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.served import Served
+from tests.api.server import Served
 from tests.cli.processes import TIMEOUT_S
 
 Captured = pytest.CaptureFixture[str]

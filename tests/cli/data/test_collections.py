@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.data import diff_engine as comparing
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 
 @pytest.fixture

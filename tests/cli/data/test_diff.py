@@ -12,7 +12,7 @@ from kvgossip.cli.data import diff_engine as comparing
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.model.ids import Kind
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.cli.data.test_backup import fill
 
 Captured = pytest.CaptureFixture[str]

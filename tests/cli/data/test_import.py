@@ -22,7 +22,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.ids import Key
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.cli.data.test_backup import fill, state
 from tests.cli.terminal import on_terminal
 

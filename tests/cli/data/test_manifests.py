@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from kvgossip.cli.data.formats.yaml_file import read_yaml
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.served import Served
-from tests.cli.data.test_brought import Captured, Take, held, served, take  # noqa: F401
+from tests.api.server import Served
+from tests.cli.data.test_formats import Captured, Take, held, served, take  # noqa: F401
 from tests.cli.processes import ROOT
-from tests.drawing import examples
+from tests.hypothesis_inputs import examples
 from tests.suites import long
 
 # ruff: noqa: F811

@@ -13,7 +13,7 @@ from kvgossip.cli.data.redis_import import importer as importing
 from kvgossip.cli.data.redis_import.url import parse_redis_url
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.served import Served
+from tests.api.server import Served
 from tests.cli.data.redis_server import free_port, running_redis
 from tests.security.certificates import write_authority, write_pair
 

@@ -17,7 +17,7 @@ from kvgossip.cli.terminal.output import bytes_in
 from kvgossip.config import VALUE_BYTES_MAX
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.service.keyspace.binary_names import escape_name
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.cli.data.redis_server import running_redis
 from tests.cli.terminal import on_terminal
 

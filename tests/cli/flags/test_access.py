@@ -20,7 +20,7 @@ from kvgossip.client.nodes.node_url import parse_urls
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.settings import Settings
 from kvgossip.runtime.telemetry.log import Log
-from tests.api.served import Served, serving
+from tests.api.server import Served, serving
 from tests.cli.test_several_nodes import problem, said, server
 
 Captured = pytest.CaptureFixture[str]

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.main import main
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 Run = Callable[..., tuple[int, str, str]]
 

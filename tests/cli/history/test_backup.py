@@ -4,8 +4,8 @@ from pathlib import Path
 
 from kvgossip import Client
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.served import disk_node, serving
-from tests.api.trusting_guard import ask, trusting_node
+from tests.api.fake_authenticator import ask, trusting_node
+from tests.api.server import disk_node, serving
 from tests.cli.history.conftest import Run
 
 

@@ -18,7 +18,7 @@ from kvgossip.node.history.recorder import Recorder
 from kvgossip.service.history.version_names import names_dot
 from tests.cli.history.conftest import Run
 from tests.cli.terminal import on_terminal
-from tests.client.moments import moment
+from tests.client.timestamps import moment
 
 
 def cells(text: str) -> list[list[str]]:

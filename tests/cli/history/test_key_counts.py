@@ -8,8 +8,8 @@ import pytest
 from kvgossip.cli.cluster import status
 from kvgossip.cli.main import main
 from kvgossip.config import Tuning
-from tests.api.operators.test_members import members_of, until
-from tests.api.served import Served, memory_node, serving
+from tests.api.admin.test_members import members_of, until
+from tests.api.server import Served, memory_node, serving
 
 
 @pytest.fixture

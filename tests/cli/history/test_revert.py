@@ -14,7 +14,7 @@ from kvgossip.service.history import revert
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_history import cells
 from tests.cli.terminal import on_terminal
-from tests.client.moments import moment
+from tests.client.timestamps import moment
 
 
 @pytest.mark.parametrize("ellipsis", ["…", "...", ""])

@@ -15,7 +15,7 @@ from kvgossip.client import listings
 from kvgossip.client.http.urls import FLAG
 from tests.cli.history.conftest import Run
 from tests.cli.history.test_history import cells
-from tests.client.moments import moment
+from tests.client.timestamps import moment
 
 KEY_COUNT = 10_000
 TYPES = (

@@ -16,7 +16,7 @@ from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.errors import StoreError
 from kvgossip.runtime.disk.compactor import Compactor
 from kvgossip.store.rocks.files import used_bytes
-from tests.api.served import Served
+from tests.api.server import Served
 from tests.cli.host.test_serve import ANYWHERE, url_of
 from tests.cli.processes import command, read_until
 from tests.faults import calls

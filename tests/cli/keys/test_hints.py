@@ -11,7 +11,7 @@ from kvgossip.cli.flags.key_selection import LOOKUPS_MAX
 from kvgossip.cli.keys.hints import COMMANDS_BY_ACTION
 from kvgossip.cli.main import build_parser, main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.cli.terminal import on_terminal
 from tests.cli.test_several_nodes import said, server
 

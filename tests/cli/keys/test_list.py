@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 
 KEYS = ["a/1", "a/2", "a/b/1", "b", "b+ &=%\n", "c/ü"]
 

@@ -8,7 +8,7 @@ import pytest
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.client import listings
-from tests.api.served import Served
+from tests.api.server import Served
 from tests.cli.terminal import on_terminal
 
 Captured = pytest.CaptureFixture[str]

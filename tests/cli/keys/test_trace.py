@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
-from tests.api.served import Served
+from tests.api.server import Served
 
 Captured = pytest.CaptureFixture[str]
 Run = Callable[..., int]

@@ -8,7 +8,7 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
-from tests.api.served import OF_THE_CONNECTION, Served
+from tests.api.server import OF_THE_CONNECTION, Served
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 
 from kvgossip.service.history.parsing import parse_time_ms
-from tests.api.served import Served, memory_node, serving
+from tests.api.server import Served, memory_node, serving
 from tests.cli.bench.nodes import wait_until
 from tests.clients.pages.test_pages import FAINT_TEXTS, MARKUP, key_screen, page, sign_in
 from tests.clients.tab import Tab, open_tab

@@ -11,8 +11,8 @@ import pytest
 from kvgossip.cli.local_cluster import LocalCluster
 from kvgossip.node.replica import Replica
 from kvgossip.service import key_browser as browsing
-from tests.api.operators.test_lag import BEHIND, STALLED, UNKNOWN
-from tests.api.served import Served, memory_node, serving
+from tests.api.admin.test_lag import BEHIND, STALLED, UNKNOWN
+from tests.api.server import Served, memory_node, serving
 from tests.clients.tab import Tab, open_tab
 from tests.faults.conftest import need
 from tests.security.accounts import password, write_accounts

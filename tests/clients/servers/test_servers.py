@@ -17,7 +17,7 @@ import pytest
 
 from kvgossip import Client
 from kvgossip.cli.local_cluster import free_addresses
-from tests.api.served import memory_node, serving
+from tests.api.server import memory_node, serving
 from tests.clients.environments import build_environment
 from tests.faults.calls import until
 from tests.security.certificates import write_authority, write_certificate

@@ -10,7 +10,7 @@ import pytest
 
 from tests.docs.console import Shell, Step
 from tests.docs.markdown import ROOT, read, scripts, section
-from tests.faults.booted import Machine, booted, connect
+from tests.faults.systemd_host import Machine, booted, connect
 
 pytestmark = pytest.mark.faults
 

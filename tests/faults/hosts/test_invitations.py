@@ -12,9 +12,9 @@ from time import monotonic
 import pytest
 
 from tests.faults.calls import until
+from tests.faults.command_lines import Running, run, start
 from tests.faults.conftest import need
-from tests.faults.machines import Machine, converged, machines
-from tests.faults.typed import Running, run, start
+from tests.faults.virtual_hosts import Machine, converged, machines
 
 pytestmark = pytest.mark.faults
 

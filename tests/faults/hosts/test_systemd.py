@@ -8,8 +8,8 @@ import pytest
 
 from tests.docs.console import fits, steps
 from tests.docs.markdown import read, scripts, section
-from tests.faults.booted import Machine, booted, connect
 from tests.faults.calls import until
+from tests.faults.systemd_host import Machine, booted, connect
 
 pytestmark = [pytest.mark.faults, pytest.mark.xdist_group("systemd")]  # the machines start once
 

@@ -8,9 +8,9 @@ import pytest
 
 from kvgossip.cli.local_cluster import NodeProcess
 from kvgossip.runtime.transport.rejection_messages import TLS_IS_BROKEN
-from tests.between import Decrypter, Denier, Resetter, Stripper, Tap, running
 from tests.faults.calls import get, members, put, status, until
 from tests.faults.conftest import MakeCluster
+from tests.middleboxes import Decrypter, Denier, Resetter, Stripper, Tap, running
 
 pytestmark = pytest.mark.faults
 

@@ -7,7 +7,7 @@ import pytest
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.calls import Load, check_kept, converged, members, until
 from tests.faults.conftest import MakeCluster, need
-from tests.faults.hosts.test_whereabouts import on_machine
+from tests.faults.hosts.test_address_discovery import on_machine
 from tests.faults.name_server import UNKNOWN, name_server
 from tests.faults.namespaces import network
 

@@ -10,7 +10,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from tests.faults.calls import converged, get, members, put, status, until
 from tests.faults.conftest import MakeCluster
-from tests.faults.roaming import RoamingLoad
+from tests.faults.failover_clients import RoamingLoad
 
 pytestmark = pytest.mark.faults
 

@@ -14,7 +14,7 @@ from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Written
 from kvgossip.node.write_path.operations import Condition, Write
 from kvgossip.store.interface import Batch
-from tests.node.hand import WALL_MS, Hand, kv, run
+from tests.node.manual_replica import WALL_MS, Hand, kv, run
 
 TEN_YEARS_MS = 10 * 365 * 86_400_000
 FIVE_MINUTES_MS = 300_000

@@ -4,7 +4,7 @@ from kvgossip.model.history.record import records_of
 from kvgossip.model.ids import Key
 from kvgossip.node.history.reader import HistoryReader
 from kvgossip.node.write_path.operations import SetPolicy
-from tests.node.hand import Hand, run
+from tests.node.manual_replica import Hand, run
 
 HOUR_MS = 3_600_000
 

@@ -12,8 +12,8 @@ from kvgossip.model.ids import Kind
 from kvgossip.node.history.reader import read_value
 from kvgossip.node.interface.results import Refusal
 from kvgossip.node.write_path.operations import Add, Purge, Touch, Write
-from tests.node.hand import Hand, kv, mv, roots, run, with_tuning
 from tests.node.history.recorded import HOUR_MS, change, cluster, keep, read, shown, stored
+from tests.node.manual_replica import Hand, kv, mv, roots, run, with_tuning
 
 KEY = kv("config/db")
 

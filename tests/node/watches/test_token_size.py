@@ -13,8 +13,8 @@ from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.checkpoints import CHECKPOINTS_MAX, Checkpoints
 from kvgossip.model.tokens.watch_token import Seen, decode_token, encode_token
 from kvgossip.node.gc.coordinator import NEW_RUNS_MAX
-from tests.node.hand import SECRET, Hand, kv, with_tuning
-from tests.node.watches.test_watch import Client
+from tests.node.manual_replica import SECRET, Hand, kv, with_tuning
+from tests.node.watches.test_cursor import Client
 
 CHARS_MAX = 4_600
 

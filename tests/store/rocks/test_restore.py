@@ -15,7 +15,7 @@ from kvgossip.store.rocks.database import Database, open_database
 from kvgossip.store.rocks.restore import restore_directory
 from kvgossip.store.rocks.schema import FORMAT_NAME, STORE_FORMAT, Family
 from kvgossip.store.rocks.store import RocksStore
-from tests.store.test_backup_file import ENTRIES, OWN, made
+from tests.store.test_backup_format import ENTRIES, OWN, made
 
 
 def restore(path: Path, data: bytes) -> None:

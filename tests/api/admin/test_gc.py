@@ -1,0 +1,57 @@
+"""What operators see of deleted keys that still take space."""
+
+import pytest
+
+from kvgossip.cli.cluster.retirement import lines
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
+from tests.api.server import Served
+
+NOTHING = {
+    "has_begun": True,
+    "begins_in_ms": None,
+    "waiting": 0,
+    "oldest_ms_ago": None,
+    "is_behind": False,
+    "held_up_by": [],
+}
+
+
+def test_a_deleted_key_waits_to_be_forgotten(served: Served, capsys: pytest.CaptureFixture[str]) -> None:
+    served.put("/v1/kv/retired", b"x")
+    served.call("DELETE", "/v1/kv/retired")
+    found = served.get("/v1/cluster/retirement").json()
+    assert served.call("POST", "/v1/cluster/retirement").json().keys() == found.keys()
+    assert (found["has_begun"], found["begins_in_ms"], found["waiting"]) == (True, None, 1)
+    assert 0 <= found["oldest_ms_ago"] < 60_000
+    assert served.get("/v1/status").json()["retirement"]["waiting"] == 1
+    assert served.get("/v1/cluster/check").json()["retirement"]["held_up_by"] == []
+    assert b"kvgossip_tombstones_waiting 1.0" in served.get("/metrics").body
+    assert main(["retirement", "--url", f"http://127.0.0.1:{served.port}"]) == ExitCode.OK
+    assert "1 tombstone awaiting garbage collection (the oldest for" in capsys.readouterr().out
+
+
+def member(name: str, reason: str, state: str = "down") -> dict[str, str]:
+    return {"name": name, "replica": "7", "state": state, "reason": reason}
+
+
+def test_the_remedy_is_named() -> None:
+    held = [
+        member("n 2", "not-reached"),
+        member("n4", "not-reached", "suspect"),
+        member("n5", "disk", "alive"),
+        member("n6", "not-reached", "alive"),
+    ]
+    found = {**NOTHING, "waiting": 3, "oldest_ms_ago": 7_300_000, "held_up_by": held}
+    assert list(lines(found)) == [
+        "3 tombstones awaiting garbage collection (the oldest for 2 hours)",
+        "n5 cannot write to its disk; free some space there, or see its log",
+        "waiting for n 2, which is down; only if it will never return, run `kvgossip forget 'n 2'`",
+        "waiting for n4, which has not responded recently",
+        "waiting for n6, which is alive but does not respond to this node; check the network between them",
+    ]
+
+
+def test_a_clock_that_was_ahead_is_told() -> None:
+    ahead = lines({**NOTHING, "waiting": 1, "oldest_ms_ago": 0, "oldest_ms_ahead": 7_200_000})
+    assert "the first can be removed in 2 hours, because it was deleted while a clock was ahead" in ahead

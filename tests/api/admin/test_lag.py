@@ -1,0 +1,92 @@
+"""The lag of a node in ``/v1/status``, in the metrics and in the output of ``kvgossip status``."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvgossip.api.admin.lag import lag_json
+from kvgossip.cli.cluster.lag import describe_lag
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.node.interface.status import Lag, LagReason
+from kvgossip.node.replica import Replica
+from tests.api.admin.test_backup import until
+from tests.api.admin.test_bootstrapping_nodes import Captured, copying, run
+from tests.api.server import Served, memory_node, serving
+
+BEHIND = Lag(LagReason.REPLICATION, 14_237, 3_900_000, 5_000, 1_400_000, 447.3, 124_000.0, 31_450, 0)
+UNKNOWN = replace(BEHIND, missing_entries=None, missing_bytes=None, remaining_ms=None)
+STALLED = replace(BEHIND, entries_per_s=0.0, bytes_per_s=0.0, remaining_ms=None, stalled_ms=42_000)
+
+
+def gauges(served: Served) -> dict[str, str]:
+    lines = served.get("/metrics").body.decode().splitlines()
+    wanted = (line.split() for line in lines if line.startswith(("kvgossip_behind", "kvgossip_catch_up_")))
+    return {name.removeprefix("kvgossip_").removeprefix("catch_up_"): value for name, value in wanted}
+
+
+def test_a_node_reports_lag_while_it_bootstraps_and_none_afterwards(
+    monkeypatch: pytest.MonkeyPatch, capsys: Captured
+) -> None:
+    with copying(monkeypatch) as (two, finish):
+        lag = two.get("/v1/status").json()["lag"]
+        assert isinstance(lag, dict)
+        assert (lag["reason"], gauges(two)["behind"]) == ("bootstrap", "1.0")
+        finish()
+        until(lambda: two.get("/readyz").status == 200)
+        assert two.get("/v1/status").json()["lag"] is None
+        assert set(gauges(two).values()) == {"0.0"}
+        assert run(two, "status") == ExitCode.OK
+        assert "lag:" not in capsys.readouterr().out
+
+
+def test_the_estimate_reaches_the_metrics_and_the_command(
+    monkeypatch: pytest.MonkeyPatch, capsys: Captured
+) -> None:
+    lags = [BEHIND]
+    monkeypatch.setattr(Replica, "lag", lambda replica, now: lags[-1])
+    with serving(memory_node("n1")) as served:
+        assert gauges(served) == {
+            "behind": "1.0",
+            "missing_entries": "14237.0",
+            "missing_bytes": "3.9e+06",
+            "entries_per_second": "447.3",
+            "bytes_per_second": "124000.0",
+            "remaining_seconds": "31.45",
+            "stalled_seconds": "0.0",
+        }
+        assert run(served, "status") == ExitCode.OK
+        shown = " ".join(capsys.readouterr().out.split())
+        assert "lag: catching up, about 14,200 entries (3.9 MB) behind" in shown
+        assert "progress: 447 entries/s (124 kB/s), about 31 seconds left" in shown
+        assert run(served, "status", "--wide") == ExitCode.OK
+        assert "lag missing_entries: 14237" in " ".join(capsys.readouterr().out.split())
+        lags.append(UNKNOWN)
+        unknown = [name for name, value in gauges(served).items() if value == "NaN"]
+        assert unknown == ["missing_entries", "missing_bytes", "remaining_seconds"]
+
+
+@pytest.mark.parametrize(
+    ("lag", "amount", "progress"),
+    [
+        (UNKNOWN, "catching up, behind by an unknown number of entries", "447 entries/s (124 kB/s)"),
+        (
+            STALLED,
+            "catching up, about 14,200 entries (3.9 MB) behind",
+            "none for 42 seconds; check the peers with `kvgossip members`",
+        ),
+        (
+            Lag(LagReason.BOOTSTRAP, 999, None, 0, 0, 0.0, 0.0, None, 0),
+            "bootstrapping, about 999 entries behind",
+            "waiting for data",
+        ),
+        (
+            Lag(LagReason.RESTORE, 1, 200_000, 9, 9_000_000, 0.13, 125_000.0, 1_600, 0),
+            "syncing after a restore, about 1 entry (200 kB) behind",
+            "0.1 entries/s (125 kB/s), almost done",
+        ),
+    ],
+)
+def test_the_words_for_each_state(lag: Lag, amount: str, progress: str) -> None:
+    shown = lag_json(lag)
+    assert isinstance(shown, dict)
+    assert dict(describe_lag(shown)) == {"lag": amount, "progress": progress}

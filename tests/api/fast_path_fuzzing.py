@@ -1,0 +1,305 @@
+"""The short path against the long one: the same bytes to both, on connections without a network.
+
+    python -m tests.api.fast_path_fuzzing --seconds 1200     what ``make fuzz-paths`` runs
+    python -m tests.api.fast_path_fuzzing --rng-seed 7 --rounds 1     replays a failure
+
+A stream is some requests of one client: plain and strange ones, some damaged, cut into pieces anywhere. It
+goes to two nodes, one of them without the short path. Both must answer the same, byte for byte, except for
+what names a write: stamps, versions, contexts, times and the id of the replica are replaced by numbers, in
+the order in which they occur. Both nodes must close the connection, or both keep it open, count the same
+requests, and hold the same values in the end. Every second stream goes to two nodes with accounts.
+"""
+
+import argparse
+import asyncio
+import re
+import time
+from collections import Counter
+from random import Random
+from typing import Any
+
+from kvgossip.api.connections import Connections
+from kvgossip.api.http.request import Request
+from kvgossip.api.http_server.interfaces import Asker
+from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.model.ids import Key, Kind, make_key
+from kvgossip.runtime.node import Node
+from tests.api.fake_authenticator import trusting_node
+from tests.api.server import memory_node
+
+QUIET_TURNS = 12
+"""After this many turns of the loop without a byte and without a waiting write, nothing more will come."""
+REQUESTS_MAX = 6
+_NAMES_OF_WRITES = re.compile(
+    rb"\b(?:[0-9a-f]{16}){1,2}\b|(?<=Kv-Stamp: )[\d.]+|(?<=\"stamp\": \")[\d.]+"
+    rb"|(?<=Kv-Context: )[\w-]+|(?<=Kv-Expires: )\d+"
+)
+DATE = re.compile(rb"Date: [^\r]+")
+
+
+class Wire(asyncio.Transport):
+    """What a connection writes to."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.said = bytearray()
+        self.is_closed = False
+
+    def write(self, data: Any) -> None:
+        assert not self.is_closed
+        self.said += data
+
+    def close(self) -> None:
+        self.is_closed = True
+
+    abort = write_eof = close
+
+    def can_write_eof(self) -> bool:
+        return True
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None: ...
+
+    def is_closing(self) -> bool:
+        return self.is_closed
+
+    def pause_reading(self) -> None: ...
+
+    def resume_reading(self) -> None: ...
+
+
+class Path:
+    """A node, with one connection to it at a time."""
+
+    def __init__(self, *, is_short: bool, has_accounts: bool) -> None:
+        self.node = trusting_node(allow_host=("n",)) if has_accounts else memory_node()
+        self.plain_count = 0
+        self._is_short = is_short
+
+    async def start(self) -> None:
+        await self.node.start()
+        self._connections = Connections(self.node)
+        short_path = self._connections.short_path
+        begin = short_path.begin
+
+        def begin_and_count(request: Request, asker: Asker) -> bool:
+            is_plain = self._is_short and begin(request, asker)
+            self.plain_count += is_plain
+            return is_plain
+
+        short_path.begin = begin_and_count  # type: ignore[method-assign]
+
+    async def meet(self, pieces: list[tuple[bytes, bool]]) -> tuple[bytes, bool]:
+        """The answer to the pieces, and whether the connection is closed then. True: settle after a piece.
+
+        An empty piece is the end of what the client sends.
+        """
+        wire, connection = Wire(), self._connections()
+        connection.connection_made(wire)
+        await self._settle(wire)
+        for piece, settles in pieces:
+            if wire.is_closed:
+                break
+            if piece:
+                connection.data_received(piece)
+            elif not connection.eof_received():
+                wire.close()
+            if settles:
+                await self._settle(wire)
+        await self._settle(wire)
+        is_closed = wire.is_closed
+        connection.connection_lost(None)
+        return _numbered(bytes(wire.said)), is_closed
+
+    async def _settle(self, wire: Wire) -> None:
+        quiet, said = 0, 0
+        while quiet < QUIET_TURNS:
+            await asyncio.sleep(0)
+            is_quiet = self.node._running().is_quiet and len(wire.said) == said
+            quiet, said = quiet + 1 if is_quiet else 0, len(wire.said)
+
+
+def _numbered(said: bytes) -> bytes:
+    seen: dict[bytes, int] = {}
+    dateless = DATE.sub(b"Date: now", said)
+    return _NAMES_OF_WRITES.sub(lambda found: b"#%d" % seen.setdefault(found[0], len(seen)), dateless)
+
+
+async def compare(rng_seeds: range, seconds: float = 1e9) -> Counter[str]:
+    """Counts what was sent, and how much of it was plain. Raises ``AssertionError`` with the seed."""
+    began_s, counts = time.monotonic(), Counter[str]()
+    pairs = [
+        [Path(is_short=is_short, has_accounts=has_accounts) for is_short in (True, False)]
+        for has_accounts in (False, True)
+    ]
+    paths = [path for pair in pairs for path in pair]
+    try:
+        await asyncio.gather(*(path.start() for path in paths))
+        for rng_seed in rng_seeds:
+            if time.monotonic() > began_s + seconds:
+                break
+            stream = draw_stream(Random(rng_seed))
+            said = [await path.meet(stream) for path in pairs[rng_seed % 2]]
+            replay = f"python -m tests.api.fast_path_fuzzing --rng-seed {rng_seed} --rounds 1"
+            assert said[0] == said[1], f"{replay}\n{stream}\nshort: {said[0]}\nlong:  {said[1]}"
+            counts.update(streams=1, answers=said[0][0].count(b"HTTP/1.1 "))
+        for short, long in pairs:
+            assert short.node.measures.requests == long.node.measures.requests
+            assert _values(short.node) == _values(long.node)
+            what = "plain" if short.node.guard is None else "plain_with_accounts"
+            counts.update({what: short.plain_count, "keys": len(_values(short.node))})
+    finally:
+        await asyncio.gather(*(path.node.stop() for path in paths))
+    return counts
+
+
+def _values(node: Node) -> dict[Key, object]:
+    rows = node.replica.scan(make_key(Kind.KV, b"\0"), None, rows_max=100_000, bytes_max=1 << 30)
+    return {key: getattr(entry, "value", None) for key, entry, _ in rows}
+
+
+# -- streams ---------------------------------------------------------------------------------------------
+
+
+def draw_stream(rng: Random) -> list[tuple[bytes, bool]]:
+    oddity = rng.choice([0.0, 0.0, 0.1, 0.4])
+    requests = [draw_request(rng, oddity) for _ in range(rng.randint(1, REQUESTS_MAX))]
+    if rng.random() < oddity:
+        last = rng.randrange(len(requests))
+        requests[last] = _damaged(rng, requests[last])
+    pieces = requests
+    if rng.random() < 0.3:
+        data = b"".join(requests)
+        cuts = sorted(rng.randrange(len(data) + 1) for _ in range(rng.choice([0, 0, 1, 3])))
+        pieces = [data[start:end] for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
+    sent = [(piece, rng.random() < 0.7) for piece in pieces if piece]
+    return [*sent, (b"", True)] if rng.random() < 0.3 else sent
+
+
+def draw_request(rng: Random, oddity: float) -> bytes:
+    """A request. ``oddity`` is the chance of each of its parts to be not plain."""
+
+    def is_odd() -> bool:
+        return rng.random() < oddity
+
+    method = rng.choice(METHODS) if is_odd() else rng.choice([b"GET", b"GET", b"HEAD", b"PUT", b"PUT"])
+    target = rng.choice(TARGETS if is_odd() else PLAIN_TARGETS)
+    version = rng.choice([b"HTTP/1.0", b"HTTP/2.0", b"HTTP/1.1 "]) if is_odd() else b"HTTP/1.1"
+    fields = [
+        rng.choice(ODD_HOSTS if is_odd() else HOSTS),
+        *rng.sample(HARMLESS, rng.choice([0, 0, 1, 3])),
+        *rng.choice([[], *([[account] for account in (ODD_ACCOUNTS if is_odd() else ACCOUNTS)])]),
+    ]
+    body = b""
+    if method in (b"PUT", b"POST"):
+        body = GET_A if is_odd() else rng.randbytes(rng.choice([0, 1, 20, 50]))
+        fields.append(b"Content-Length: %d" % len(body))
+    if is_odd():
+        fields.append(rng.choice(STRANGE))
+    if is_odd():
+        fields.append(rng.choice(fields))
+    if is_odd():
+        fields.remove(rng.choice(fields))
+    rng.shuffle(fields)
+    return b"%b %b %b\r\n%b\r\n%b" % (method, target, version, b"".join(f + b"\r\n" for f in fields), body)
+
+
+def _damaged(rng: Random, data: bytes) -> bytes:
+    at, end = rng.randrange(len(data)), rng.randrange(len(data))
+    return rng.choice(
+        [
+            data[:at] + rng.choice(DAMAGE) + data[at:],
+            data[:at] + rng.choice(DAMAGE) + data[at + 1 :],
+            data[:at] + data[at + 1 :],
+            data[:at] + data[end:],
+            data.replace(b"\r\n", b"\n", rng.randint(1, 5)),
+        ]
+    )
+
+
+GET_A = b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n"
+METHODS = [b"DELETE", b"DELETE", b"DELETE", b"POST", b"get", b"OPTIONS", b"PATCH", b"BREW"]
+PLAIN_TARGETS = [
+    *(b"/v1/kv/" + name for name in (b"a", b"b", b"c/d", b"e-_~.!$&'()*+,;=:@")),
+    *(b"/v1/mv/a", b"/v1/mv/b"),
+]
+TARGETS = [
+    b"/v1/kv/" + b"f" * 1_024,
+    *(
+        b"/v1/kv/" + name
+        for name in (b"", b"%61", b"%zz", b"%ff", b"\xff", b"a b", b"a#b", b'"', b"..", b"a|")
+    ),
+    *(
+        b"/v1/kv/" + name
+        for name in (b"a?ttl=60", b"a?ttl=0", b"a?x=1", b"a?", b"f" * 1_025, b"\\", b"[", b"^")
+    ),
+    *(b"/v1/mv/a", b"/v1/kv", b"/v1/kw/a", b"/livez", b"/", b"*", b"http://n/v1/kv/a", b"//v1/kv/a"),
+]
+HOSTS = [b"Host: n", b"host:127.0.0.1:7700"]
+ODD_HOSTS = [
+    *(b"Host: a b", b"Host: n/", b"Host: http://n", b"Host: a@n", b"Host: n:x", b"Host: [::1", b"Host: \xff"),
+    *(
+        b"Host: evil",
+        b"Host: [::1]:7700",
+        b"Host: a_b.example.",
+        b"Host: n:",
+        b"Host:",
+        b"Host: %41",
+        b"Host: %4",
+    ),
+]
+ACCOUNTS = [
+    b"Authorization: Bearer write",
+    b"authorization:Bearer write a,read",
+    b"Authorization: Bearer read a",
+]
+ODD_ACCOUNTS = [
+    *(
+        b"Authorization: Basic YTpi",
+        b"Authorization: Bearer  write",
+        b"Authorization: Bearer",
+        b"Authorization:",
+    ),
+    *(b"Authorization: Bearer \xff", b"Authorization: Bearer operate", b"Authorization: Bearer write\t"),
+]
+HARMLESS = [
+    *(b"User-Agent: wrk/4", b"Accept: */*", b"Accept-Encoding: gzip, br", b"accept-language:en"),
+    *(b"Connection: keep-alive", b"Content-Type: application/octet-stream"),
+]
+STRANGE = [
+    *(b"X-Other: 1", b"CONNECTION: Keep-Alive", b"Content-Type: text/plain; charset=utf-8"),
+    *(b"Connection: close", b"Connection: keep-alive, close", b"Connection: upgrade\r\nUpgrade: websocket"),
+    *(b"Content-Length: 3", b"Content-Length: 03", b"Content-Length: +3", b"Content-Length: -1"),
+    *(b"Content-Length: 1_0", b"Content-Length: %d" % (VALUE_BYTES_MAX + 1), b"Content-Length:"),
+    *(b"Transfer-Encoding: chunked", b"Transfer-Encoding: identity", b"Expect: 100-continue", b"Expect: tea"),
+    *(b"If-Match: *", b"If-None-Match: *", b'If-Match: "a"', b"Kv-Context: AA", b"Content-Encoding: gzip"),
+    *(
+        b"Content-Type: text",
+        b"Content-Type: a/b\tc",
+        b"Content-Type: " + b"a/" + b"b" * 300,
+        b"Content-Type:",
+    ),
+    *(b"User-Agent: \xff", b"User-Agent: a\r\n folded", b"Accept : */*", b"Accept:\t*/*", b"Accept: */* "),
+    *(b"Host: m", b"Host : n", b": empty", b"no colon", b"X: \x00", b"X: \x01", b"X: " + b"x" * 2_000),
+    *(b"Origin: http://n", b"Origin: http://127.0.0.1:7700", b"Sec-Fetch-Site: same-origin"),
+    *(b"User-Agent: " + b"x" * 900, b"Accept: text/html", b"Range: bytes=0-1", b"Authorization: x"),
+    *(b"Content-Range: bytes 0-0/2", b"Transfer-Encoding: gzip, chunked"),
+]
+DAMAGE = [b"\r", b"\n", b"\r\n", b"\r\n\r\n", b"\0", b" ", b"\t", b":", b"\xff", b"GET /", b"0", b"9"]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Fuzz the short path against the long one.")
+    parser.add_argument("--seconds", type=float, default=1_200, help="begin no stream later (default 1200)")
+    parser.add_argument("--rounds", type=int, default=100_000_000, help="streams at most")
+    parser.add_argument("--rng-seed", type=int, default=int(time.time()), help="of the first stream")
+    arguments = parser.parse_args()
+    first = arguments.rng_seed
+    counts = asyncio.run(compare(range(first, first + arguments.rounds), arguments.seconds))
+    print(", ".join(f"{count:,} {what}" for what, count in counts.items()), f"no difference; from {first}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,253 @@
+"""A connection by hand: bytes in, bytes out, on a transport that the test owns."""
+
+import asyncio
+import gc
+import socket
+import struct
+import weakref
+from collections.abc import Callable, Coroutine
+from typing import ClassVar
+
+import pytest
+
+from kvgossip.api.connections import Connections
+from kvgossip.api.http.body_stream import UNREAD_BYTES_MAX, Content
+from kvgossip.api.http_server import connection
+from kvgossip.api.http_server.connection import HEAD_TIMEOUT_S, WAITING_BYTES_MAX
+from kvgossip.api.http_server.head_parser import HEAD_BYTES_MAX, TARGET_BYTES_MAX
+from kvgossip.api.http_server.states import NEXT, State
+from kvgossip.config import VALUE_BYTES_MAX
+from kvgossip.runtime.transport.websocket import BACKLOG
+from tests.api.fast_path_fuzzing import QUIET_TURNS, Wire
+from tests.api.server import TIMEOUT_S, Served, memory_node, serving
+
+LIVEZ = b"GET /livez HTTP/1.1\r\nHost: n\r\n\r\n"
+GET = b"GET /v1/kv/a HTTP/1.1\r\nHost: n\r\n\r\n"
+
+
+class Client:
+    """One connection to a node without a network."""
+
+    def __init__(self, connections: Connections) -> None:
+        self.wire = Wire()
+        self.connection = connections()
+        self.connection.connection_made(self.wire)
+
+    async def send(self, *pieces: bytes) -> bytes:
+        """What comes back within some turns of the event loop."""
+        for piece in pieces:
+            self.connection.data_received(piece)
+        for _ in range(QUIET_TURNS):
+            await asyncio.sleep(0)
+        return self._take()
+
+    async def ask(self, *pieces: bytes) -> bytes:
+        """What comes back as soon as something does."""
+        for piece in pieces:
+            self.connection.data_received(piece)
+        async with asyncio.timeout(TIMEOUT_S):
+            while not self.wire.said:
+                await asyncio.sleep(0)
+        await asyncio.sleep(0)  # the connection looks for the next request
+        return self._take()
+
+    def _take(self) -> bytes:
+        said = bytes(self.wire.said)
+        self.wire.said.clear()
+        return said
+
+    @property
+    def state(self) -> State:
+        return self.connection._state
+
+    def due_in_s(self) -> float:
+        return self.connection._deadline_s - asyncio.get_running_loop().time()
+
+
+def with_node(act: Callable[[Connections], Coroutine[object, object, None]]) -> None:
+    async def run() -> None:
+        node = memory_node()
+        await node.start()
+        try:
+            await act(Connections(node))
+        finally:
+            await node.stop()
+
+    asyncio.run(run())
+
+
+def test_each_state_has_its_deadline() -> None:
+    async def act(connections: Connections) -> None:
+        client = Client(connections)
+        assert client.state is State.IDLE
+        assert client.due_in_s() > HEAD_TIMEOUT_S
+        assert await client.send(b"PUT /v1/kv/a?ttl=9 HTTP/1.1\r\n") == b""
+        assert client.state is State.HEAD
+        assert 0 < client.due_in_s() <= HEAD_TIMEOUT_S
+        assert await client.send(b"Host: n\r\nContent-Length: 2\r\n\r\n") == b""
+        assert client.state is State.ANSWER
+        assert (await client.ask(b"ok" + GET[:9])).startswith(b"HTTP/1.1 201 ")
+        assert client.state is State.HEAD
+        assert 0 < client.due_in_s() <= HEAD_TIMEOUT_S
+        assert (await client.ask(GET[9:])).startswith(b"HTTP/1.1 200 ")
+        assert client.state is State.IDLE
+        half = b"DELETE /v1/kv/a HTTP/1.1\r\nHost: n\r\nContent-Length: 2\r\n\r\nx"
+        assert (await client.ask(half)).startswith(b"HTTP/1.1 204 ")
+        assert client.state is State.DROPPING
+        assert 0 < client.due_in_s() <= connection.LINGER_S
+        assert (await client.ask(b"x" + GET)).startswith(b"HTTP/1.1 404 ")
+        assert (await client.ask(GET.replace(b"Host: n", b"Host: n\r\nConnection: close"))) != b""
+        assert client.state is State.CLOSING
+        client.connection.connection_lost(None)
+        assert client.state is State.LOST
+        assert not connections.opened
+
+    with_node(act)
+
+
+def test_a_watch_is_a_state_of_its_own_and_ends_with_its_client() -> None:
+    async def act(connections: Connections) -> None:
+        client = Client(connections)
+        assert b'"event": "present"' in await client.ask(b"GET /v1/kv?watch HTTP/1.1\r\nHost: n\r\n\r\n")
+        assert client.state is State.STREAM
+        assert connections.count == 0, "it takes the place of no other client"
+        assert not client.connection.eof_received()
+        client.connection.connection_lost(None)
+        await asyncio.sleep(0)
+
+    with_node(act)
+
+
+def test_every_state_can_be_left_and_a_lost_connection_stays_lost() -> None:
+    assert set(NEXT) == set(State)
+    assert [state for state, following in NEXT.items() if State.LOST not in following] == [State.LOST]
+
+
+def test_half_a_request_that_comes_with_the_connection_has_a_deadline() -> None:
+    """Before any task runs: nothing but the connection itself knows of it."""
+
+    async def act(connections: Connections) -> None:
+        client = Client(connections)
+        client.connection.data_received(b"GET /livez HT")
+        assert client.state is State.HEAD
+        assert client.due_in_s() <= HEAD_TIMEOUT_S
+        client.connection._deadline_s = 0.0
+        client.connection._look()
+        assert client.wire.is_closed
+        assert client.wire.said == b""
+        client.connection.connection_lost(None)
+
+    with_node(act)
+
+
+@pytest.mark.parametrize("part_bytes", [16 << 10, 250_000])
+@pytest.mark.parametrize("target", [b"/v1/kv/a", b"/v1/kv/a?ttl=9"])
+def test_a_body_never_counts_as_headers(target: bytes, part_bytes: int) -> None:
+    """However it is cut, and even if no task has run since its head came."""
+    head = b"PUT %b HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % (target, VALUE_BYTES_MAX)
+    assert VALUE_BYTES_MAX > HEAD_BYTES_MAX
+
+    async def act(connections: Connections) -> None:
+        client = Client(connections)
+        body = b"v" * VALUE_BYTES_MAX
+        parts = [body[at : at + part_bytes] for at in range(0, len(body), part_bytes)]
+        assert (await client.ask(head, *parts)).startswith(b"HTTP/1.1 201 ")
+        client.connection.connection_lost(None)
+
+    with_node(act)
+
+
+def test_a_client_that_asks_for_too_much_at_once_is_read_no_further(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Until its requests are answered; and then it is read again, however large the last one was."""
+    reading = [True]
+    monkeypatch.setattr(Wire, "pause_reading", lambda _: reading.append(False))
+    monkeypatch.setattr(Wire, "resume_reading", lambda _: reading.append(True))
+    put = b"PUT /v1/kv/b?ttl=9 HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n%b"
+    large = put % (2 * WAITING_BYTES_MAX, b"v" * 2 * WAITING_BYTES_MAX)
+    half = b"GET /livez HTTP/1.1\r\nHost: n\r\nKv-Context: " + b"a" * (WAITING_BYTES_MAX - 1)
+
+    async def act(connections: Connections) -> None:
+        client = Client(connections)
+        client.connection.data_received(GET)
+        client.connection.data_received(GET * 10 + large + half)
+        assert reading == [True, False]
+        answers = 0
+        while answers < 12:
+            answers += (await client.ask()).count(b"HTTP/1.1 ")
+        assert client.state is State.HEAD
+        assert reading[-1]
+        assert (await client.ask(b"\r\n\r\n")).startswith(b"HTTP/1.1 200 ")
+        client.connection.connection_lost(None)
+
+    with_node(act)
+
+
+def test_a_body_that_nobody_reads_is_read_no_further() -> None:
+    class Source:
+        calls: ClassVar[list[str]] = []
+
+        def pause_reading(self) -> None:
+            self.calls.append("pause")
+
+        def resume_reading(self) -> None:
+            self.calls.append("resume")
+
+    async def read() -> None:
+        content = Content(Source())
+        content.feed(b"v" * UNREAD_BYTES_MAX)
+        assert Source.calls == []
+        content.feed(b"v")
+        assert Source.calls == ["pause"]
+        assert len(await content.readany()) == UNREAD_BYTES_MAX + 1
+        assert Source.calls == ["pause", "resume"]
+
+    asyncio.run(read())
+
+
+def test_a_lost_connection_is_freed_without_the_collector() -> None:
+    async def act(connections: Connections) -> None:
+        client = Client(connections)
+        assert await client.ask(LIVEZ)
+        assert await client.ask(GET)
+        client.connection.connection_lost(None)
+        lost = weakref.ref(client.connection)
+        del client
+        await asyncio.sleep(0)
+        assert lost() is None
+
+    gc.disable()
+    try:
+        with_node(act)
+    finally:
+        gc.enable()
+
+
+# -- at the socket
+
+
+@pytest.mark.parametrize(
+    ("sent", "status"),
+    [
+        (b"hello\r\n\r\n", 400),
+        (b"GET /" + b"a" * TARGET_BYTES_MAX + b" HTTP/1.1\r\nHost: n\r\n\r\n", 414),
+        (b"GET / HTTP/1.1\r\n" + b"A: a\r\n" * 200, 431),
+        (b"LIST /v1/kv HTTP/1.1\r\nHost: n\r\n\r\n", 501),
+    ],
+)
+def test_what_is_no_request_is_answered_if_web_pages_are_allowed_too(
+    caplog: pytest.LogCaptureFixture, sent: bytes, status: int
+) -> None:
+    with serving(memory_node(allow_origin=("https://app.example",))) as served:
+        answer = served.send_raw(sent)
+    assert answer.startswith(b"HTTP/1.1 %d " % status)
+    assert b"\r\nVary: Origin\r\n" in answer
+    assert not caplog.records
+
+
+@pytest.mark.linux
+def test_many_clients_may_connect_at_once(served: Served) -> None:
+    """Linux tells the length of the queue of a listening socket where others have the selective ACKs."""
+    listening = served.api._listening
+    info = listening.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
+    with open("/proc/sys/net/core/somaxconn") as file:
+        assert struct.unpack_from("=I", info, 28)[0] == min(BACKLOG, int(file.read()))

@@ -1,0 +1,372 @@
+"""``kvgossip import`` reads what people bring from other stores and tools, and says what it took it for."""
+
+import gzip
+import json
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kvgossip.cli.main import main
+from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.config import VALUE_BYTES_MAX
+from tests.api.server import Served, memory_node, serving
+from tests.cli.data.test_backup import fill, state
+
+Captured = pytest.CaptureFixture[str]
+Take = Callable[..., int]
+TEXT = "text/plain; charset=utf-8"
+
+
+@pytest.fixture
+def served() -> Iterator[Served]:
+    with serving(memory_node()) as served:
+        yield served
+
+
+@pytest.fixture
+def take(tmp_path: Path) -> Take:
+    def take(served: Served, content: str | bytes, *argv: str) -> int:
+        file = tmp_path / "file"
+        file.write_bytes(content.encode() if isinstance(content, str) else content)
+        return main(["import", str(file), "--url", f"http://127.0.0.1:{served.port}", *argv])
+
+    return take
+
+
+def held(served: Served) -> dict[str, str]:
+    items = served.get("/v1/kv?values&limit=1000").json()["items"]
+    return {item["key"]: item["value"] for item in items}  # type: ignore[index,union-attr,call-overload]
+
+
+def base64(text: str) -> str:
+    return b64encode(text.encode()).decode()
+
+
+CONSUL = json.dumps(
+    [
+        {"key": "app/", "flags": 0, "value": ""},
+        {"key": "app/db", "flags": 42, "value": base64("für alle")},
+    ],
+    indent="\t",
+)
+CONSUL_ANSWER = json.dumps(
+    [
+        {"LockIndex": 0, "Key": "app/", "Flags": 0, "Value": None, "CreateIndex": 1, "ModifyIndex": 1},
+        {"LockIndex": 0, "Key": "app/db", "Flags": 0, "Value": base64("für alle"), "ModifyIndex": 1},
+    ]
+)
+ETCD = json.dumps(
+    {
+        "header": {"cluster_id": 1, "member_id": 2, "revision": 3, "raft_term": 4},
+        "kvs": [
+            {"key": base64("app/"), "create_revision": 2, "mod_revision": 2, "version": 1},
+            {"key": base64("app/db"), "create_revision": 3, "version": 1, "value": base64("für alle")},
+        ],
+        "count": 2,
+    }
+)
+BOTH = {"app/": "", "app/db": "für alle"}
+CONFIG_MAP = {
+    "apiVersion": "v1",
+    "kind": "ConfigMap",
+    "metadata": {"name": "web"},
+    "data": {"PORT": "8080", "nginx.conf": "a;\nb;\n"},
+    "binaryData": {"extra": base64("x")},
+}
+SECRET = {
+    "apiVersion": "v1",
+    "kind": "Secret",
+    "metadata": {"name": "login"},
+    "data": {"user": base64("ada")},
+    "stringData": {"password": "sesame"},
+}
+SECRET_LIST = {"kind": "SecretList", "items": [{"metadata": {"name": "login"}, "data": SECRET["data"]}]}
+"""As the API of Kubernetes itself writes it: the items do not say what they are."""
+ENV = r"""
+# a comment
+PLAIN=two words   # another one
+export EXPORTED = yes
+EMPTY=
+URL=https://a.example/#part
+SINGLE='$HOME # \n it\'s'   # literally
+DOUBLE="a \"b\"\tc
+d"
+JSON={"a": "b"}
+PLAIN=again
+""".lstrip()
+ENV_HELD = {
+    "PLAIN": "again",
+    "EXPORTED": "yes",
+    "EMPTY": "",
+    "URL": "https://a.example/#part",
+    "SINGLE": r"$HOME # \n it's",
+    "DOUBLE": 'a "b"\tc\nd',
+    "JSON": '{"a": "b"}',
+}
+FLAT = '{"PORT": 8080, "rate": 1.10, "debug": true, "name": "für alle"}'
+FLAT_HELD = {"PORT": "8080", "rate": "1.10", "debug": "true", "name": "für alle"}
+FILES = {
+    "a Consul export": (CONSUL, BOTH),
+    "a Consul response": (CONSUL_ANSWER, BOTH),
+    "an etcd response": (ETCD, BOTH),
+    "a Kubernetes ConfigMap": (
+        json.dumps(CONFIG_MAP, indent=4),
+        {"PORT": "8080", "nginx.conf": "a;\nb;\n", "extra": "x"},
+    ),
+    "a Kubernetes Secret": (json.dumps(SECRET), {"user": "ada", "password": "sesame"}),
+    "a list of Kubernetes resources": (
+        json.dumps({"apiVersion": "v1", "kind": "List", "items": [CONFIG_MAP, SECRET]}),
+        {
+            "web/PORT": "8080",
+            "web/nginx.conf": "a;\nb;\n",
+            "web/extra": "x",
+            "login/user": "ada",
+            "login/password": "sesame",
+        },
+    ),
+    "a list of Kubernetes resources; its keys": (
+        "\n".join(json.dumps(one, indent=4) for one in (CONFIG_MAP, {"apiVersion": "v1", **SECRET_LIST})),
+        {"web/PORT": "8080", "web/nginx.conf": "a;\nb;\n", "web/extra": "x", "login/user": "ada"},
+    ),
+    "a file of environment variables": (ENV, ENV_HELD),
+    "flat JSON": (FLAT, FLAT_HELD),
+    "an empty list": ("[]\n", {}),
+}
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("what", FILES)
+def test_a_file_is_read_and_named(served: Served, take: Take, capsys: Captured, what: str) -> None:
+    content, keys = FILES[what]
+    assert take(served, content, "--dry-run") == ExitCode.OK
+    out, err = capsys.readouterr()
+    assert f"file is {what}" in err.splitlines()[0]
+    assert len(out.splitlines()) == len(keys)
+    assert held(served) == {}
+    assert take(served, content) == ExitCode.OK
+    assert held(served) == keys
+
+
+def test_a_config_map_may_be_yaml(served: Served, take: Take, capsys: Captured) -> None:
+    """As ``kubectl get -o yaml`` writes it."""
+    content = yaml.safe_dump(CONFIG_MAP, default_flow_style=False)
+    assert take(served, content) == ExitCode.OK
+    assert "file is a Kubernetes ConfigMap" in capsys.readouterr().err
+    assert held(served) == FILES["a Kubernetes ConfigMap"][1]
+
+
+SAVED = {
+    "byte-order-mark": lambda text: b"\xef\xbb\xbf" + text.encode(),
+    "crlf": lambda text: text.replace("\n", "\r\n").encode(),
+    "cr": lambda text: text.replace("\n", "\r").encode(),
+    "utf-16": lambda text: text.encode("utf-16"),
+    "utf-16-without-a-mark": lambda text: text.encode("utf-16-be"),
+    "gzip": lambda text: gzip.compress(text.encode()),
+    "blank-lines": lambda text: b"\n\n" + text.encode() + b"\n\n",
+}
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("how", SAVED)
+@pytest.mark.parametrize("what", ["a Consul export", "a file of environment variables", "flat JSON"])
+def test_it_is_read_as_people_save_it(served: Served, take: Take, what: str, how: str) -> None:
+    content, keys = FILES[what]
+    assert take(served, SAVED[how](content)) == ExitCode.OK
+    assert held(served) == keys
+
+
+@pytest.mark.long
+def test_what_kvgossip_prints_comes_back_whole(served: Served, take: Take, capfd: Captured) -> None:
+    """With types, expiries, siblings and bytes that are no text."""
+    fill(served)
+    served.put("/v1/kv/bytes", b"\xff\x00")
+    url = f"http://127.0.0.1:{served.port}"
+    printed = []
+    for kind in ([], ["--mv"]):
+        assert main(["get", "--prefix", "", "-o", "json", "--url", url, *kind]) == ExitCode.OK
+        printed.append(capfd.readouterr().out)
+    pages = [served.get(f"/v1/{kind}?values").body for kind in ("kv", "mv")]
+    assert main(["get", "--mv", "cart", "-o", "json", "--url", url]) == ExitCode.CONFLICT
+    (cart,) = [capfd.readouterr().out]
+    for contents in (printed, pages):
+        with serving(memory_node()) as other:
+            for content in contents:
+                assert take(other, content) == ExitCode.OK
+            assert state(other) == state(served)
+    with serving(memory_node()) as other:
+        assert take(other, cart) == ExitCode.OK
+        assert state(other) == {name: value for name, value in state(served).items() if name == "mv cart"}
+
+
+def test_types_follow_the_names_and_the_values(served: Served, take: Take) -> None:
+    content = {"a.json": base64("{}"), "b": base64("text"), "c": "/wA="}
+    take(served, json.dumps([{"key": key, "flags": 0, "value": value} for key, value in content.items()]))
+    types = [served.get(f"/v1/kv/{key}").headers["content-type"] for key in content]
+    assert types == ["application/json", TEXT, "application/octet-stream"]
+
+
+@pytest.mark.parametrize("content", [FLAT, '\n{"key": "PORT", "value": "8080"}\n'])
+def test_a_prefix_is_put_before_each_key(served: Served, take: Take, content: str) -> None:
+    assert take(served, content, "--prefix", "app/") == ExitCode.OK
+    assert held(served)["app/PORT"] == "8080"
+    assert all(key.startswith("app/") for key in held(served))
+
+
+def test_a_prefix_changes_no_line_number(served: Served, take: Take, capsys: Captured) -> None:
+    content = '{"key": "a", "value": "1"}\n\n\n{"key": "b", "vlaue": "1"}\n'
+    assert take(served, content, "--prefix", "app/") == ExitCode.FAILURE
+    assert "line 4: op is missing" in capsys.readouterr().err
+
+
+@pytest.mark.sampled(5)
+@pytest.mark.parametrize("indent", [None, 2])
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"key": "abc"},
+        {"port": "80", "key": "abc"},
+        {"key": "abc", "value": "1", "port": "80"},
+        {"key": "abc", "type": "rsa", "status": "active"},
+        {"op": "sum"},
+        {"session": "redis"},
+        {"problem": "none", "session": "redis"},
+    ],
+    ids=",".join,
+)
+def test_flat_json_may_have_the_field_names_of_an_export(
+    served: Served, take: Take, fields: dict[str, str], indent: int | None
+) -> None:
+    assert take(served, json.dumps(fields, indent=indent).replace("{\n  ", "{")) == ExitCode.OK
+    assert held(served) == fields
+
+
+@pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_an_export_may_have_any_line_ends(served: Served, take: Take, end: str, encoding: str) -> None:
+    content = "".join(json.dumps({"op": "put", "key": key, "value": "1"}) + end for key in "ab")
+    assert take(served, content.encode(encoding)) == ExitCode.OK
+    assert held(served) == {"a": "1", "b": "1"}
+
+
+AS_COMPOSE = {
+    "A= # comment": {"A": "# comment"},
+    "A=x\t# comment": {"A": "x\t# comment"},
+    "A=x # comment": {"A": "x"},
+    "A: b": {"A": "b"},
+    "A:b=c\nB=c:d": {"A": "b=c", "B": "c:d"},
+    'A : "x" # comment': {"A": "x"},
+    "INHERITED\nUNSET\nB=1": {"INHERITED": "from outside", "B": "1"},
+    "export INHERITED": {"INHERITED": "from outside"},
+    "UNSET=1\nUNSET": {"UNSET": "1"},
+    "1A=x\na[0]=y\nж=z": {"1A": "x", "a[0]": "y", "ж": "z"},
+    "export=1": {"export": "1"},
+    "A='x' B=2": {"A": "x", "B": "2"},
+    r'A="\a\b\f\v\0101\x41\'\`\$\\n"': {"A": "\a\b\f\vA\\x41\\'\\`$\\n"},
+    r"A='a\\b\n'": {"A": r"a\\b\n"},
+}
+"""The expected values are those of ``docker-compose config`` 5.5.1."""
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("content", AS_COMPOSE)
+def test_an_env_file_is_read_as_compose_reads_it(
+    served: Served, take: Take, monkeypatch: pytest.MonkeyPatch, content: str
+) -> None:
+    monkeypatch.setenv("INHERITED", "from outside")
+    monkeypatch.delenv("UNSET", raising=False)
+    assert take(served, f"{content}\n") == ExitCode.OK
+    assert held(served) == AS_COMPOSE[content]
+
+
+def test_a_bare_name_never_imports_the_token(
+    served: Served, take: Take, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KVGOSSIP_TOKEN", "secret")
+    assert take(served, "A=1\nKVGOSSIP_TOKEN\n") == ExitCode.OK
+    assert held(served) == {"A": "1"}
+
+
+LOSSES = {
+    "leases": (ETCD.replace('"version": 1,', '"version": 1, "lease": 7,'), "1 key had a lease"),
+    "flags": (CONSUL, "Consul's flags are not stored: app/db"),
+    "repeated-in-json": ('{"a": 1, "b": 1, "a": 2, "b": 1}', "the last value is used: a\n"),
+    "repeated-in-env": ("A=1\nB=1\nA=2\nB=1\n", "the last value is used: A\n"),
+    "comment-as-value": ("A= # comment\n", "so it is kept: A\n"),
+    "bare-name": ("A=1\nNOT_SET_ANYWHERE\n", "skipped, because the file gives no value: NOT_SET_ANYWHERE"),
+    "variables": (
+        "A=$HOME/a\nB='$HOME'\nC=\"\\$HOME ${A}\"\nD=$(date)\nE=$5\n",
+        "3 values with something that a shell would expand",
+    ),
+}
+
+
+@pytest.mark.parametrize("what", LOSSES)
+def test_what_is_not_kept_is_said(served: Served, take: Take, capsys: Captured, what: str) -> None:
+    content, said = LOSSES[what]
+    assert take(served, content) == ExitCode.OK
+    assert said in capsys.readouterr().err
+
+
+REFUSED = {
+    "cut-json": (CONSUL[:-9], "file is truncated"),
+    "broken-json": ('{\n"a": 1,,\n}', "file looks like JSON, but is invalid at line 2, column 8"),
+    "nested": ('{"db": {"host": "a"}}', "key db: its value is an object, not a string"),
+    "null": ('{"db": null}', "key db: null cannot be stored as a value"),
+    "a-page": ('{"items": [{"key": "a", "value": "1"}], "cursor": "x"}', "use kvgossip export"),
+    "a-page-without-values": (
+        '{"items": [{"key": "a", "size": 1}], "cursor": null}',
+        "key a: it has no value",
+    ),
+    "other-list": ("[1, 2]", "is a JSON list, but not a list of keys"),
+    "keys-only": (ETCD.replace('"value"', '"x"'), "get the keys without --keys-only"),
+    "no-base64": ('[{"key": "a", "flags": 0, "value": "ü"}]', "key a: its value is not base64"),
+    "etcd-fields": ('"ClusterID" : 14841639068965178418\n', "use -w json instead"),
+    "etcd-simple": ("app/db\nvalue\n", "(etcdctl get --prefix '' -w json)"),
+    "pod": (
+        '{"apiVersion": "v1", "kind": "Pod"}',
+        "holds a Kubernetes Pod: import reads ConfigMaps and Secrets",
+    ),
+    "no-name-of-a-config-map": (
+        json.dumps([CONFIG_MAP])[1:-1] + '{"apiVersion": "v1", "kind": "Secret"}',
+        "a name",
+    ),
+    "no-data": (
+        '{"apiVersion": "v1", "kind": "Secret", "data": [1]}',
+        "whose data is not a mapping of names to values",
+    ),
+    "two-documents": ('{"a": 1}\n{"a": 2}', "is invalid at line 2, column 1: Extra data"),
+    "no-listing": ('{"items": [1], "cursor": null}', "key items: its value is a list"),
+    "no-etcd": ('{"header": {"revision": 1}, "kvs": [1]}', "key kvs: its value is a list"),
+    "etcd-limit": (ETCD.replace('"count"', '"more": true, "count"'), "get the keys without --limit"),
+    "ini": ("; for all\n[db]\nhost=a\n", "has an unknown format"),
+    "toml": ("[db.main]  # for all\nhost = 1\n", "kvgossip put KEY FILE stores it as one value"),
+    "yaml-of-a-pod": ("apiVersion: v1\nkind: Pod\nspec:\n", "holds a Kubernetes Pod"),
+    "nested-yaml": ("db:\n  host: a\n", "it must not be nested (line 2)"),
+    "yaml-block": ("script: |\n  A=1\n", "it must not be nested (line 2)"),
+    "yaml-list": ("hosts:\n- a\n", "it must not be nested (line 2)"),
+    "yaml-documents": ("a: 1\n---\na: 2\n", "line 2: it is not of the form NAME=VALUE"),
+    "words": ("greeting\nhello\n", "has an unknown format"),
+    "env-line": ("A=1\nB C\n", "line 2: it is not of the form NAME=VALUE"),
+    "env-quote": ("A=1\n\nB='x\n", "line 3: its quote is not closed"),
+    "env-rest": ("A='x'y\n", "line 1: its quote is not closed, or is followed"),
+    "latin-1": ("A=1\nB=ü\n".encode("latin-1"), "line 2 is not valid UTF-8; save the file as UTF-8"),
+    "no-text": (b"\x7fELF\x02\x01\0\0\xff", "file is not a text file"),
+    "half-a-pair": ('{"a": "\\ud800"}', "key a: half a surrogate pair"),
+    "too-large": (json.dumps({"a": "x" * (VALUE_BYTES_MAX + 1)}), "key a: the value is 1048577 bytes"),
+    "no-name": ('{"": "x"}', "key : the key is empty"),
+}
+
+
+@pytest.mark.sampled(6)
+@pytest.mark.parametrize("how", REFUSED)
+def test_what_cannot_be_read_is_named_and_nothing_is_written(
+    served: Served, take: Take, capsys: Captured, how: str
+) -> None:
+    content, reason = REFUSED[how]
+    text = content if isinstance(content, bytes) else content.encode()
+    assert take(served, text) == ExitCode.FAILURE
+    assert reason in capsys.readouterr().err
+    assert held(served) == {}

@@ -1,0 +1,125 @@
+"""Clients that go on with another node, as behind a load balancer, and count each request that fails."""
+
+from collections.abc import Sequence
+from http.client import HTTPException
+from random import Random
+from threading import Event, Thread
+
+from kvgossip.cli.local_cluster import NodeProcess
+from tests.faults.calls import ACKNOWLEDGED, Answer, Client, until
+from tests.releases.visible_state import siblings
+
+TRIES_MAX = 200
+"""How often a client tries one request, each time at any of the nodes."""
+TRY_PAUSE_S = 0.02
+
+
+class RoamingLoad:
+    """Writes ``kv`` keys, and changes ``mv`` keys with the context of their last read.
+
+    A client goes on with another node on a refused connection and on 503. Anything else but success has
+    ``failed``. Like all HTTP libraries, it sends a request again if a kept connection was closed before it.
+    """
+
+    def __init__(self, nodes: Sequence[NodeProcess], *, threads: int = 3, pause_s: float = 0.03) -> None:
+        self.acknowledged: dict[str, str] = {}
+        """By path: the last value."""
+        self.failed: list[str] = []
+        self.turned_away = 0
+        """Tries that ended with a refused connection or a 503."""
+        self._nodes = nodes
+        self._pause_s = pause_s
+        self._stopped = Event()
+        self._workers = [Thread(target=self._work, args=(i,), daemon=True) for i in range(threads)]
+
+    def __enter__(self) -> "RoamingLoad":
+        for worker in self._workers:
+            worker.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopped.set()
+        for worker in self._workers:
+            worker.join(30.0)
+            assert not worker.is_alive(), "a client of the load hangs"
+
+    def wait_served(self, count: int) -> None:
+        """Wait until ``count`` more keys are written."""
+        wanted = len(self.acknowledged) + count
+        until(lambda: len(self.acknowledged) >= wanted, f"{count} more writes")
+
+    def lost_at(self, node: NodeProcess) -> list[str]:
+        """The paths whose last value ``node`` does not show.
+
+        An earlier value may stand beside it: the client may have read at a node that did not have that yet.
+        """
+        client, lost = Client(node), []
+        for path, value in self.acknowledged.items():
+            is_mv = path.startswith("/v1/mv/")
+            answer = client.call("GET", path, None, {"Accept": "application/json"} if is_mv else {})
+            if value.encode() not in ([body for _, body in siblings(answer)] if is_mv else [answer.body]):
+                lost.append(path)
+        client.close()
+        return lost
+
+    def _work(self, worker: int) -> None:
+        random, kept, number = Random(worker), dict[str, Client](), 0
+        changed = f"/v1/mv/roaming-{worker}"
+        while not self._stopped.wait(self._pause_s):
+            number += 1
+            self._write(random, kept, f"/v1/kv/roaming-{worker}-{number}", f"value {number}", None)
+            read = self._ask(random, kept, "GET", changed)
+            if read is not None:
+                # Sent twice, it would leave two values. So it gets a connection of its own.
+                fresh: dict[str, Client] = {}
+                self._write(random, fresh, changed, f"value {number}", read.headers.get("kv-context"))
+                _close(fresh)
+        _close(kept)
+
+    def _write(
+        self, random: Random, kept: dict[str, Client], path: str, value: str, context: str | None
+    ) -> None:
+        headers = {} if context is None else {"Kv-Context": context}
+        answer = self._ask(random, kept, "PUT", path, value.encode(), headers)
+        if answer is not None and answer.status in ACKNOWLEDGED:
+            self.acknowledged[path] = value
+        elif answer is not None:
+            self.failed.append(f"PUT {path}: {answer.status} {answer.body!r}")
+
+    def _ask(
+        self,
+        random: Random,
+        kept: dict[str, Client],
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> Answer | None:
+        """The first answer of any node. ``kept``: connections by node, which stay open."""
+        for _ in range(TRIES_MAX):
+            node = random.choice(self._nodes)
+            client = kept.pop(node.name, None)
+            is_reused = client is not None
+            client = client or Client(node)
+            try:
+                answer = client.call(method, path, body, headers)
+            except ConnectionRefusedError:
+                answer = None
+            except (OSError, HTTPException) as error:
+                if is_reused:
+                    continue
+                self.failed.append(f"{method} {path} at {node.name}: {error!r}")
+                return None
+            if answer is not None and answer.status != 503:
+                kept[node.name] = client
+                return answer
+            client.close()
+            self.turned_away += 1
+            self._stopped.wait(TRY_PAUSE_S)
+        self.failed.append(f"{method} {path}: no node answers")
+        return None
+
+
+def _close(clients: dict[str, Client]) -> None:
+    for client in clients.values():
+        client.close()

@@ -1,0 +1,104 @@
+"""The same short line on each machine makes a cluster: ``kvgossip serve --data-dir DIR --seeds …``."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.faults.calls import until
+from tests.faults.virtual_hosts import AT_HOME, IN_CLOUDS, Machine, converged, machines
+from tests.releases.release import RELEASES
+
+pytestmark = pytest.mark.faults
+
+DEBIAN = "127.0.1.1 {me}\n"
+ALL = "{0} n1\n{1} n2\n{2} n3\n"
+
+
+def check_calm(made: list[Machine]) -> None:
+    """Nobody was ever taken for dead or refused, and each can write what all others read."""
+    for number, machine in enumerate(made):
+        assert machine.run("set", f"from{number}", "hello").returncode == 0
+    converged(made)
+    for machine in made:
+        assert machine.run("get", "from0").stdout == "hello"
+        for trouble in ("member-down", "peer-refused", "library", "internal-error"):
+            assert not machine.events(trouble)
+
+
+@pytest.mark.parametrize(
+    ("host_names", "hosts", "seeds"),
+    [
+        (("box1", "box2", "box3"), "", "198.18.0.1,198.18.0.2,198.18.0.3"),
+        (("n1", "n2", "n3"), ALL, "n1,n2,n3"),
+        (("n1", "n2", "n3"), DEBIAN + ALL, "n1,n2,n3"),
+        (("debian", "debian", "debian"), DEBIAN, "198.18.0.1,198.18.0.2,198.18.0.3"),
+        (("debian", "debian", "debian"), DEBIAN, "198.18.0.1"),
+        (("n1", "n2", "n3"), "{0} kv\n{1} kv\n{2} kv\n", "kv"),
+        (("box1", "box2", "box3"), "", "fd78::1,fd78::2,fd78::3"),
+    ],
+    ids=["addresses", "names", "names-on-debian", "one-host-name", "one-seed", "one-name-for-all", "ipv6"],
+)
+def test_three_machines(tmp_path: Path, host_names: tuple[str, ...], hosts: str, seeds: str) -> None:
+    with machines(tmp_path, host_names, hosts=hosts) as made:
+        for machine in made:
+            machine.serve("--seeds", seeds)
+        converged(made)
+        check_calm(made)
+        for machine in made:
+            (chosen,) = machine.events("advertised")
+            print(chosen["reason"])
+
+
+@pytest.mark.parametrize(
+    ("inside", "host_names", "flags"),
+    [
+        (IN_CLOUDS, ("box1", "box2", "box3"), ()),
+        (AT_HOME, ("box", "box", "box"), ()),
+        (AT_HOME, ("0a1b", "2c3d", "4e5f"), ("--peer-listen", ":7701")),
+    ],
+    ids=["in-clouds", "at-home", "in-containers"],
+)
+def test_three_machines_behind_address_translation(
+    tmp_path: Path, inside: tuple[str, ...], host_names: tuple[str, ...], flags: tuple[str, ...]
+) -> None:
+    """Their routers pass on port 7701. Containers whose ports are published are in the same place."""
+    secret = tmp_path / "secret"
+    secret.write_text("a secret that three machines share")
+    with machines(tmp_path, host_names, inside=inside) as made:
+        for machine in made:
+            machine.serve("--seeds", "198.18.0.1,198.18.0.2,198.18.0.3", "--secret-file", str(secret), *flags)
+        converged(made)
+        assert made[0].run("set", "key", "value").returncode == 0
+        converged(made)
+        if inside is IN_CLOUDS:  # nodes with one address may take each other for gone before they leave it
+            assert not any(machine.events("member-down") for machine in made)
+
+
+def test_a_node_of_the_last_release_is_a_member_among_them(tmp_path: Path) -> None:
+    seeds = "198.18.0.1:7701,198.18.0.2:7701,198.18.0.3:7701"
+    with machines(tmp_path, ("box1", "box2", "box3")) as made:
+        old, *others = made
+        old.program = RELEASES[-1].build(tmp_path).python("-m", "kvgossip")
+        old.serve("--seeds", seeds, "--peer-listen", "0.0.0.0:7701")
+        for machine in others:
+            machine.serve("--seeds", seeds)
+        converged(made)
+        check_calm(made)
+
+
+def test_loopback_that_other_machines_are_told_is_named_on_both_sides_with_the_remedy(tmp_path: Path) -> None:
+    """Two such nodes have one address, so only one of them gets a link."""
+    with machines(tmp_path, ("box1", "box2", "box3")) as made:
+        hub, *hidden = made
+        hub.serve("--seeds", "198.18.0.1")
+        for machine in hidden:
+            machine.serve("--seeds", "198.18.0.1", "--peer-listen", "127.0.0.1:7701")
+        until(lambda: hub.events("loopback-advertised") and hub.events("peer-refused"), "it says so", 60)
+        until(lambda: any(machine.events("loopback-advertised") for machine in hidden), "one says so")
+        until(lambda: any(machine.events("peer-refused") for machine in hidden), "the other one says so")
+        for machine in made:
+            for event in machine.events("loopback-advertised") + machine.events("peer-refused"):
+                assert "with --seeds and without --peer-listen" in event["reason"]
+            assert "kvgossip forget" not in machine.run("check").stdout
+        refused = {event["peer"] for event in hub.events("peer-refused")}
+        assert refused <= {machine.address for machine in hidden}, "they are not on the machine of the hub"

@@ -1,0 +1,157 @@
+"""Strategies for values. The alphabets are small, so that ties, shared dots and overlaps are common."""
+
+from dataclasses import replace
+
+from hypothesis import settings
+from hypothesis import strategies as st
+
+from kvgossip.model.causality.dot import Dot
+from kvgossip.model.causality.hlc import Stamp
+from kvgossip.model.causality.node_clock import NodeClock
+from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.crdt.counter import CountedEntry, Plain
+from kvgossip.model.crdt.counter_shards import Part, Tally
+from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.value import Value
+from kvgossip.model.ids import (
+    COLLECTIONS,
+    Address,
+    Generation,
+    Key,
+    Kind,
+    ReplicaId,
+    make_element,
+    make_key,
+    make_whole,
+)
+from kvgossip.model.member import Load, Member, MemberRow, MemberState, Standing
+from tests.hypothesis_inputs import examples
+
+LAWS = settings(max_examples=examples(300), deadline=None, print_blob=True)
+"""A failure prints the smallest example and the decorator that replays it."""
+
+END_ROW = "END_ROW"
+"""Stands beside the kinds: the row of a set or map as a whole."""
+KEYS: dict[Kind | str, Key] = {
+    **{kind: make_key(kind, b"k") for kind in Kind},
+    **{kind: make_element(make_whole(kind, b"k"), b"e") for kind in COLLECTIONS},
+    END_ROW: make_whole(Kind.SET, b"k"),
+}
+
+replicas = st.integers(1, 3).map(ReplicaId)
+dots = st.builds(Dot, replicas, st.integers(1, 5))
+stamps = st.sampled_from([0, 1, 1 << 16, (1 << 16) + 1]).map(Stamp)
+bodies = st.sampled_from([b"", b"a", b"b", b"\x00\xff"])
+values = st.builds(Value, bodies, st.sampled_from(["", "text/plain"]), st.sampled_from([0, 1, 7]))
+maybe_values = st.none() | values
+written_entries = st.builds(KvEntry, dots, stamps, maybe_values, st.none())
+
+
+@st.composite
+def kv_entries(draw: st.DrawFn) -> KvEntry:
+    """As it was written, or with a touch."""
+    entry = draw(written_entries)
+    if entry.value is None or not draw(st.booleans()):
+        return entry
+    entry = entry.touched(draw(dots), draw(stamps), draw(st.sampled_from([0, 1, 7])))
+    return entry.without_value() if draw(st.booleans()) else entry
+
+
+vectors = st.lists(dots, max_size=4).map(Cover.up_to)
+covers = st.builds(lambda vector, cloud: vector.with_dots(cloud), vectors, st.lists(dots, max_size=3))
+"""A vector, and often a cloud above it."""
+
+
+@st.composite
+def mv_entries(draw: st.DrawFn) -> MvEntry:
+    """Any cover, and siblings at any of the dots of its vector."""
+    cover = draw(covers)
+    covered = [Dot(replica, i) for replica, last in cover.vector for i in range(1, last + 1)]
+    held = draw(st.lists(st.sampled_from(covered), unique=True, max_size=4)) if covered else []
+    siblings = tuple(Sibling(dot, draw(stamps), draw(maybe_values)) for dot in sorted(held))
+    return MvEntry(cover, siblings)
+
+
+ends = st.builds(End, dots, stamps, st.sampled_from([0, 1, 7]), stamps)
+
+
+@st.composite
+def tallies(draw: st.DrawFn, writers: st.SearchStrategy[ReplicaId]) -> Tally:
+    parts = []
+    for writer in sorted(draw(st.sets(writers, max_size=3))):
+        count = draw(st.integers(1, 3))
+        reset = draw(st.integers(0, count))
+        parts.append(Part(writer, count, count * 10, Stamp(count), reset, reset * 10))
+    return tuple(parts)
+
+
+def counted_entries(plain: st.SearchStrategy[Plain]) -> st.SearchStrategy[CountedEntry]:
+    drawn = st.builds(CountedEntry, st.none() | plain, tallies(replicas), st.none() | ends)
+    return drawn.filter(lambda entry: entry.parts or entry.end is not None)
+
+
+ENTRIES: dict[Kind | str, st.SearchStrategy[Entry]] = {
+    Kind.KV: kv_entries() | counted_entries(kv_entries()),
+    Kind.MV: mv_entries(),
+    Kind.SET: mv_entries(),
+    Kind.MAP: mv_entries() | counted_entries(mv_entries()),
+    Kind.RECEIPT: written_entries,
+    Kind.RECORD: kv_entries(),
+    Kind.POLICY: kv_entries(),
+    Kind.PURGE: kv_entries(),
+    END_ROW: st.builds(EndRow, ends),
+}
+"""A kind without a strategy fails the law suite."""
+
+clocks = st.lists(dots, max_size=10).map(lambda drawn: NodeClock().with_dots(drawn))
+
+texts = st.sampled_from(["n1", "é", "127.0.0.1:7701", "x" * 60])
+generations = st.integers(1, 3).map(Generation)
+standings = st.builds(Standing, generations, st.integers(0, 2), st.sampled_from(MemberState))
+members = st.builds(
+    Member,
+    st.just(ReplicaId(7)),
+    generations,
+    st.integers(0, 3),
+    texts,
+    texts.map(Address),
+    texts,
+    texts,
+    zone=st.sampled_from(["", "paris"]),
+    features=st.integers(1, 2),
+    tags=st.sampled_from([(), (("rack", "7"),), (("a", ""), ("b", "é"))]),
+    troubles=st.sampled_from([(), ("disk-full",)]),
+    load=st.builds(Load, st.integers(0, 1), st.integers(0, 1)),
+    root=st.integers(0, 1),
+)
+kept_members = members.map(lambda member: replace(member, troubles=(), load=Load(), root=0))
+member_rows = st.builds(
+    lambda member, standing, since: MemberRow(member, replace(standing, generation=member.generation), since),
+    kept_members,
+    standings,
+    st.sampled_from([0, 1, (1 << 48) - 1]),
+)
+"""As a disk has them: of what comes and goes nothing is kept."""
+
+
+@st.composite
+def mutated(draw: st.DrawFn, canonical: st.SearchStrategy[bytes]) -> bytes:
+    """Canonical bytes with a few bytes changed, inserted or cut."""
+    data = bytearray(draw(canonical))
+    for _ in range(draw(st.integers(1, 3))):
+        at = draw(st.integers(0, len(data)))
+        byte = draw(st.sampled_from([0, 1, 2, 3, 0x7F, 0x80, 0xFF]) | st.integers(0, 255))
+        match draw(st.sampled_from(["change", "insert", "cut", "truncate"])):
+            case "change" if at < len(data):
+                data[at] = byte
+            case "insert":
+                data.insert(at, byte)
+            case "cut":
+                del data[at : at + 1]
+            case "truncate":
+                del data[at:]
+    return bytes(data)
