@@ -4,54 +4,54 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-from bench.checkout import write_bytecode
-from bench.interpreter import explain_refusal, is_optimized
+from bench.harness.checkout import write_bytecode
+from bench.harness.interpreter import explain_refusal, is_optimized
 
-NAMES = (
-    "batch",
-    "client",
-    "cluster",
-    "crash",
-    "docker",
-    "endpoints",
-    "exchange",
-    "failover",
-    "forgetting",
-    "growth",
-    "history",
-    "idle",
-    "join",
-    "latency",
-    "members",
-    "memory",
-    "merge",
-    "page",
-    "partition",
-    "peers",
-    "redis",
-    "report",
-    "resume",
-    "serf",
-    "sets",
-    "spread",
-    "stall",
-    "starts",
-    "tls",
-    "wan",
-    "watch",
-)
+COMMANDS = {
+    "batch": "bench.serving.batch",
+    "client": "bench.clients.client",
+    "cluster": "bench.comparison.cluster",
+    "crash": "bench.storage.crash",
+    "docker": "bench.replication.docker",
+    "endpoints": "bench.serving.endpoints",
+    "exchange": "bench.replication.exchange",
+    "failover": "bench.clients.failover",
+    "forgetting": "bench.storage.tombstone_gc",
+    "growth": "bench.storage.growth",
+    "history": "bench.serving.history",
+    "idle": "bench.replication.idle",
+    "join": "bench.replication.join",
+    "latency": "bench.serving.latency",
+    "members": "bench.replication.members",
+    "memory": "bench.storage.memory",
+    "merge": "bench.replication.merge",
+    "page": "bench.serving.page",
+    "partition": "bench.replication.partition",
+    "peers": "bench.comparison.peers",
+    "redis": "bench.comparison.redis",
+    "report": "bench.reporting.report",
+    "resume": "bench.clients.resume",
+    "serf": "bench.comparison.serf",
+    "sets": "bench.serving.sets",
+    "spread": "bench.replication.spread",
+    "stall": "bench.serving.stall",
+    "starts": "bench.clients.starts",
+    "tls": "bench.serving.tls",
+    "wan": "bench.wide_area.command",
+    "watch": "bench.clients.watch",
+}
 
 
 def main() -> int:
-    if len(sys.argv) < 2 or sys.argv[1] not in NAMES:
-        print(f"usage: python -m bench NAME [options], NAME one of: {', '.join(NAMES)}", file=sys.stderr)
+    if len(sys.argv) < 2 or sys.argv[1] not in COMMANDS:
+        print(f"usage: python -m bench NAME [options], NAME one of: {', '.join(COMMANDS)}", file=sys.stderr)
         return 2
     if sys.argv[1] != "report" and not is_optimized():
         print(explain_refusal(), file=sys.stderr)  # before the runs, which may take long
         if "--report" in sys.argv:
             return 1
     write_bytecode(Path(__file__).resolve().parent.parent)
-    import_module(f"bench.{sys.argv[1]}").main(sys.argv[2:])
+    import_module(COMMANDS[sys.argv[1]]).main(sys.argv[2:])
     return 0
 
 

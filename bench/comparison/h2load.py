@@ -13,7 +13,7 @@ from tempfile import NamedTemporaryFile
 from bench.comparison.etcd_client import STREAMS, encode_call
 from bench.comparison.generator import IN_FLIGHT, Outcome
 from bench.comparison.workload import Get, Load, Put
-from bench.filled import VALUE_BYTES
+from bench.harness.prefilled_store import VALUE_BYTES
 
 _SUMMARY = re.compile(
     r"^requests: .* (\d+) succeeded, 0 failed, 0 errored, 0 timeout$.*^traffic: [^\n]*\((\d+)\) data$",

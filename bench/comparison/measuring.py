@@ -11,9 +11,9 @@ from bench.comparison.clients import ResponseError
 from bench.comparison.etcd_client import count_successful_calls
 from bench.comparison.generator import Outcome, generate
 from bench.comparison.h2load import run_h2load
+from bench.comparison.servers import ETCD, H2LOAD, Deployment, is_installed
 from bench.comparison.workload import Get, Load, Put, initial_writes
-from bench.environment import Figures
-from bench.peer_servers import ETCD, H2LOAD, Deployment, is_installed
+from bench.harness.environment import Figures
 from kvgossip.cli.bench.load import percentile
 
 FILL_S_MAX = 30.0

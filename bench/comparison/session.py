@@ -3,7 +3,7 @@
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
-from bench.filled import name_of
+from bench.harness.prefilled_store import name_of
 from kvgossip import Client
 
 _TIMEOUT_S = 10.0

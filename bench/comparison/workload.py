@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from random import Random, random
 
-from bench.filled import VALUE_BYTES
+from bench.harness.prefilled_store import VALUE_BYTES
 
 TAG_BYTES = 8
 _FIXED_BYTES = VALUE_BYTES - TAG_BYTES

@@ -11,13 +11,22 @@ from bench.comparison.etcd_client import EtcdClient, count_successful_calls, enc
 from bench.comparison.generator import generate
 from bench.comparison.h2load import read_summary
 from bench.comparison.measuring import fill, in_turns, measure, wait_until_replicated
+from bench.comparison.redis import TARGETS_MIN, compare, with_pipeline_ratios
+from bench.comparison.servers import (
+    CONSUL,
+    ETCD,
+    H2LOAD,
+    REDIS,
+    Deployment,
+    choose_servers,
+    is_installed,
+    running,
+)
 from bench.comparison.session import record_headers
 from bench.comparison.tables import render_comparison
 from bench.comparison.workload import Get, Load, Put, initial_value, initial_writes
-from bench.environment import Figures
-from bench.filled import VALUE_BYTES, name_of
-from bench.peer_servers import CONSUL, ETCD, H2LOAD, REDIS, Deployment, choose_servers, is_installed, running
-from bench.redis import TARGETS_MIN, compare, with_pipeline_ratios
+from bench.harness.environment import Figures
+from bench.harness.prefilled_store import VALUE_BYTES, name_of
 from kvgossip import Client as PythonClient
 from tests.api.server import memory_node, serving
 

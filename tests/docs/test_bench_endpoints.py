@@ -1,7 +1,7 @@
 """The benchmark of stalls has a request for every endpoint."""
 
-from bench.endpoints import endpoint_of, endpoints
-from bench.largest_requests import cases
+from bench.serving.endpoints import endpoint_of, endpoints
+from bench.serving.largest_requests import cases
 
 
 def test_every_route_has_a_case() -> None:

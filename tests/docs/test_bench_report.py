@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from bench import __main__ as command
-from bench import environment, interpreter
-from bench.report import PAGES, PLOTS, ROOT, label, read_results, render_page, show, shown_plots
+from bench.harness import environment, interpreter
+from bench.reporting.report import PAGES, PLOTS, ROOT, label, read_results, render_page, show, shown_plots
 
 WHERE = {
     "load_average": [1.0],
@@ -147,7 +147,7 @@ def test_a_slow_interpreter_is_named_before_the_runs_and_makes_no_report(
 ) -> None:
     ran: list[list[str]] = []
     monkeypatch.setattr(command, "is_optimized", lambda: False)
-    monkeypatch.setattr("bench.peers.main", ran.append)
+    monkeypatch.setattr("bench.comparison.peers.main", ran.append)
     monkeypatch.setattr(sys, "argv", ["bench", "peers", option])
     assert command.main() == (0 if is_run else 1)
     assert ran == ([[option]] if is_run else [])

@@ -5,12 +5,12 @@ from statistics import mean
 
 import pytest
 
-from bench import wan
-from bench.environment import environment
-from bench.sites import QUEUE_S, Direction, Link, busiest_algorithm
-from bench.wan_cluster import MARKER, make_record
-from bench.wan_report import NOT_MEASURED, render_wan
-from bench.wan_rows import ROWS, result_name
+from bench.harness.environment import environment
+from bench.wide_area import command as wan
+from bench.wide_area.cases import ROWS, result_name
+from bench.wide_area.cluster import MARKER, make_record
+from bench.wide_area.sites import QUEUE_S, Direction, Link, busiest_algorithm
+from bench.wide_area.tables import NOT_MEASURED, render_wan
 from tests.docs.markdown import read, section
 
 PACKET = bytes(1_250)  # 10 ms at 1 Mbit/s

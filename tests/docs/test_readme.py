@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.report import read_results
+from bench.reporting.report import read_results
 from tests.api.server import memory_node, serving
 from tests.docs.console import Shell, fits
 from tests.docs.markdown import ROOT, read, rows, scripts, section

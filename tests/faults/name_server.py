@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from threading import Event, Thread
 
-from bench.namespaces import Network
+from bench.harness.namespaces import Network
 
 _PORT = 53
 _HEADER_BYTES = 12

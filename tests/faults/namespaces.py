@@ -1,10 +1,10 @@
-"""Network namespaces for rows of the fault matrix; see ``bench/namespaces.py``."""
+"""Network namespaces for rows of the fault matrix; see ``bench/harness/namespaces.py``."""
 
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from bench import namespaces
+from bench.harness import namespaces
 from kvgossip.cli.local_cluster import NodeProcess
 from tests.faults.conftest import cannot_run, need
 

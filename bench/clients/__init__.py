@@ -1,0 +1,1 @@
+"""Benchmarks of what clients observe: client CPU time, failover, watches and start-up time."""

@@ -1,0 +1,79 @@
+"""What it costs to go on with a watch: a token that is 1,000 changes old, in a store of a million entries.
+
+A node knows which keys have changed lately, so a watch goes on where it was. After a restart the node does
+not know that, and looks through all entries. *Whole* is the time of a watch without a token.
+"""
+
+import argparse
+import asyncio
+import json
+import time
+from typing import NamedTuple
+
+from bench.harness.environment import Figures, write_result
+from bench.harness.http_load import load_keys
+from bench.harness.prefilled_store import fill_directory, name_of
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+
+CHANGES = 1_000
+
+
+class Caught(NamedTuple):
+    """A watch until it has shown everything."""
+
+    seconds: float
+    event_count: int
+    token: str
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench resume")
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--runs", type=int, default=3)
+    options = parser.parse_args(arguments)
+    runs = [measure(options.keys) for _ in range(options.runs)]
+    write_result("resume", {"keys": options.keys, "changes": CHANGES}, runs, {})
+
+
+def measure(keys: int) -> Figures:
+    with LocalCluster(1) as cluster:
+        [node] = cluster.nodes
+        fill_directory(node, keys)
+        cluster.start()
+        cluster.wait_ready()
+        whole = asyncio.run(catch_up(node, ""))
+        resumed = asyncio.run(change_and_catch_up(node, whole.token))
+        node.kill()
+        node.start()
+        node.wait_ready()
+        restarted = asyncio.run(change_and_catch_up(node, resumed.token))
+    counts = whole.event_count, resumed.event_count, restarted.event_count
+    if counts != (keys, CHANGES, CHANGES):
+        raise RuntimeError(f"the watches were shown {counts} changes")
+    return {
+        "whole_s": whole.seconds,
+        "resume_ms": resumed.seconds * 1e3,
+        "resume_after_restart_ms": restarted.seconds * 1e3,
+    }
+
+
+async def change_and_catch_up(node: NodeProcess, token: str) -> Caught:
+    names = [name_of(number) for number in range(CHANGES)]
+    await load_keys(node.api, names, lambda name: repr(time.monotonic()).encode())
+    return await catch_up(node, token)
+
+
+async def catch_up(node: NodeProcess, token: str) -> Caught:
+    """Follow all keys until the node says that this is the present."""
+    host, port = node.api.rsplit(":", 1)
+    reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
+    began_s = time.perf_counter()
+    writer.write(f"GET /v1/kv?watch&prefix=k/&token={token} HTTP/1.1\r\nHost: n\r\n\r\n".encode())
+    count = 0
+    while line := await reader.readline():
+        count += b'"event": "put"' in line
+        if b'"event": "present"' in line:
+            seconds = time.perf_counter() - began_s
+            writer.close()
+            return Caught(seconds, count, json.loads(line)["token"])
+    raise RuntimeError("the watch ended before the present")

@@ -1,0 +1,162 @@
+"""What a client that follows keys waits for a change, and what a session costs and is good for.
+
+Five nodes. A watch at the last one is shown what is written at the first one, at a fixed rate: each value is
+the time at which its PUT was sent. Then one client writes and reads in turns, each time at the next node,
+with a session and without. Then the same GETs are asked of one node in turns, with a session and without. At
+last the processor time of a PUT is compared, with a watch that is shown it and without.
+"""
+
+import argparse
+import asyncio
+import json
+import time
+
+from bench.comparison.etcd_watch import etcd_members
+from bench.comparison.etcd_watch import time_events as time_etcd_events
+from bench.harness.environment import Figures, write_result
+from bench.harness.http_load import REQUEST_TIMEOUT_S, Answer, Connection, at_rate, connections, load_keys
+from kvgossip.cli.bench.load import percentile
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+
+TARGETS = {
+    "event_p50_ms": 10.0,
+    "event_p99_ms": 50.0,
+    "lost_with_session": 0.0,
+    "session_get_ratio": 1.1,
+}
+NODES = 5
+TURNS = 300
+GETS = 3_000
+IDLE_WATCHES = 10_000
+PUTS = 5_000
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench watch")
+    parser.add_argument("--runs", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=10.0, help="of writes")
+    parser.add_argument("--rate", type=float, default=50.0, help="writes a second (default 50)")
+    options = parser.parse_args(arguments)
+    with LocalCluster(NODES) as cluster:
+        cluster.start()
+        cluster.wait_ready()
+        time.sleep(3.0)
+        nodes = [node.api for node in cluster.nodes]
+        runs = []
+        with etcd_members() as members:
+            for _ in range(options.runs):
+                figures = asyncio.run(measure(nodes, options.rate, options.seconds))
+                beside = asyncio.run(time_etcd_events(members, options.rate, options.seconds))
+                figures["etcd_event_p50_ms"] = percentile(beside, 0.50)
+                figures["etcd_event_p99_ms"] = percentile(beside, 0.99)
+                figures["watched_put_cpu_ratio"] = asyncio.run(compare_puts(cluster.nodes[0]))
+                runs.append(figures)
+    parameters: dict[str, object] = {
+        "nodes": NODES,
+        "rate_hz": options.rate,
+        "seconds": options.seconds,
+        "idle_watches": IDLE_WATCHES,
+    }
+    write_result("watch", parameters, runs, TARGETS)
+
+
+async def measure(nodes: list[str], rate_hz: float, seconds: float) -> Figures:
+    alone = await time_events(nodes, rate_hz, seconds)
+    idle = [await follow(nodes[-1], f"idle/{number}") for number in range(IDLE_WATCHES)]
+    beside = await time_events(nodes, rate_hz, seconds)
+    for _, writer in idle:
+        writer.close()
+    lost, lost_with_session = await take_turns(nodes, "old"), await take_turns(nodes, "new")
+    return {
+        "event_p50_ms": percentile(alone, 0.50),
+        "event_p99_ms": percentile(alone, 0.99),
+        "event_beside_idle_p50_ms": percentile(beside, 0.50),
+        "event_beside_idle_p99_ms": percentile(beside, 0.99),
+        "lost_without_session": float(lost),
+        "lost_with_session": float(lost_with_session),
+        "session_get_ratio": await compare_gets(nodes[0]),
+    }
+
+
+async def follow(address: str, prefix: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """A watch that was shown everything."""
+    host, port = address.rsplit(":", 1)
+    reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
+    writer.write(f"GET /v1/kv?watch&prefix={prefix} HTTP/1.1\r\nHost: n\r\n\r\n".encode())
+    async with asyncio.timeout(REQUEST_TIMEOUT_S):
+        while b'"event": "present"' not in await reader.readline():
+            pass
+    return reader, writer
+
+
+async def time_events(nodes: list[str], rate_hz: float, seconds: float) -> list[float]:
+    """How many ms after each PUT was sent its event came."""
+    reader, writer = await follow(nodes[-1], "timed/")
+    latencies: list[float] = []
+
+    async def read() -> None:
+        while line := await reader.readline():
+            if line.startswith(b"{"):
+                event = json.loads(line)
+                if event["event"] == "put":
+                    latencies.append((time.monotonic() - float(event["value"])) * 1e3)
+
+    reading = asyncio.create_task(read())
+    async with connections([nodes[0]] * 8) as opened:
+
+        async def put(index: int) -> None:
+            await opened[index % len(opened)].put(f"timed/{index}", repr(time.monotonic()).encode())
+
+        await at_rate(rate_hz, seconds, put)
+    await asyncio.sleep(0.5)
+    reading.cancel()
+    writer.close()
+    return latencies
+
+
+async def take_turns(nodes: list[str], session: str) -> int:
+    """Write at one node and read at the next one at once. How many reads do not find the write."""
+    lost, is_new = 0, session == "new"
+    async with connections(nodes) as opened:
+        for turn in range(TURNS):
+            writer, reader = opened[turn % len(nodes)], opened[(turn + 1) % len(nodes)]
+            value = b"%d %b" % (turn, session[-20:].encode())
+            written = await ask(writer, b"PUT", "turns", session if is_new else "", value)
+            session = written.header("Kv-Session") if is_new else session
+            read = await ask(reader, b"GET", "turns", session if is_new else "")
+            session = read.header("Kv-Session") if is_new else session
+            lost += read.body != value
+    return lost
+
+
+async def compare_gets(address: str) -> float:
+    """The median time of a GET with a session, in times of one without. They are asked in turns."""
+    took: dict[str, list[float]] = {"": [], "new": []}
+    async with connections([address]) as [opened]:
+        written = await ask(opened, b"PUT", "compared", "new", b"v" * 100)
+        sessions = {"": "", "new": written.header("Kv-Session")}
+        for _ in range(GETS):
+            for kind, session in sessions.items():
+                began_s = time.perf_counter()
+                await ask(opened, b"GET", "compared", session)
+                took[kind].append(time.perf_counter() - began_s)
+    return percentile(took["new"], 0.5) / percentile(took[""], 0.5)
+
+
+async def compare_puts(node: NodeProcess) -> float:
+    """The processor time of a PUT that a watch is shown, in times of one that concerns no watch."""
+    took: dict[str, float] = {"watched": 0.0, "alone": 0.0}
+    _, writer = await follow(node.api, "watched/")
+    for _ in range(2):
+        for kind in took:
+            before_s = node.cpu_seconds
+            await load_keys(node.api, [f"{kind}/{n}" for n in range(PUTS)], lambda name: b"v" * 100)
+            took[kind] += node.cpu_seconds - before_s
+    writer.close()
+    return took["watched"] / took["alone"]
+
+
+async def ask(
+    connection: Connection, method: bytes, key: str, session: str, body: bytes | None = None
+) -> Answer:
+    return await connection.request(method, f"/v1/kv/{key}".encode(), body, session=session)

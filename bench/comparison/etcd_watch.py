@@ -1,0 +1,93 @@
+"""etcd as the yardstick of a watch: three members, a PUT at the first one, and its event at the last one.
+
+Its JSON gateway takes both, because kvgossip is asked over HTTP, too. etcd answers a PUT when most members
+have it on their disks.
+"""
+
+import asyncio
+import json
+import shutil
+import subprocess
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from tempfile import TemporaryDirectory
+
+from bench.harness.http_load import at_rate, connections
+from kvgossip.cli.local_cluster import free_addresses
+
+MEMBERS = 3
+READY_S = 30.0
+
+
+@contextmanager
+def etcd_members() -> Iterator[list[str]]:
+    """The addresses for clients of a fresh cluster. Raises ``SystemExit`` if etcd is not here."""
+    if shutil.which("etcd") is None:
+        raise SystemExit("etcd is not here: apt-get install etcd-server")
+    clients, peers = free_addresses(MEMBERS), free_addresses(MEMBERS)
+    cluster = ",".join(f"m{number}=http://{peer}" for number, peer in enumerate(peers))
+    with ExitStack() as undo:
+        folder = undo.enter_context(TemporaryDirectory(prefix="kvgossip-etcd-"))
+        for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
+            command = [
+                *("etcd", "--name", f"m{number}", "--data-dir", f"{folder}/m{number}"),
+                *("--listen-client-urls", f"http://{client}", "--advertise-client-urls", f"http://{client}"),
+                *("--listen-peer-urls", f"http://{peer}", "--initial-advertise-peer-urls", f"http://{peer}"),
+                *("--initial-cluster", cluster, "--log-level", "error"),
+            ]
+            process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            undo.callback(process.wait)
+            undo.callback(process.kill)
+        asyncio.run(_wait_ready(clients[0]))
+        yield clients
+
+
+async def time_events(members: list[str], rate_hz: float, seconds: float) -> list[float]:
+    """How many ms after each PUT was sent its event came."""
+    latencies: list[float] = []
+    host, port = members[-1].rsplit(":", 1)
+    reader, writer = await asyncio.open_connection(host, int(port), limit=1 << 20)
+    body = json.dumps({"create_request": {"key": _text("timed/"), "range_end": _text("timed0")}}).encode()
+    writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+    while b'"created":true' not in await reader.readline():
+        pass
+
+    async def read() -> None:
+        while line := await reader.readline():
+            if line.startswith(b"{"):
+                for event in json.loads(line)["result"].get("events", ()):
+                    latencies.append((time.monotonic() - float(b64decode(event["kv"]["value"]))) * 1e3)
+
+    reading = asyncio.create_task(read())
+    async with connections([members[0]] * 8) as opened:
+
+        async def put(index: int) -> None:
+            pair = {"key": _text(f"timed/{index}"), "value": _text(repr(time.monotonic()))}
+            await opened[index % len(opened)].request(b"POST", b"/v3/kv/put", json.dumps(pair).encode())
+
+        await at_rate(rate_hz, seconds, put)
+    await asyncio.sleep(0.5)
+    reading.cancel()
+    writer.close()
+    return latencies
+
+
+async def _wait_ready(member: str) -> None:
+    until_s = time.monotonic() + READY_S
+    while True:
+        try:
+            async with connections([member]) as [opened]:
+                body = json.dumps({"key": _text("ready"), "value": _text("1")}).encode()
+                if (await opened.request(b"POST", b"/v3/kv/put", body)).status == 200:
+                    return
+        except OSError:
+            pass
+        if time.monotonic() > until_s:
+            raise SystemExit("etcd is not ready in time")
+        await asyncio.sleep(0.1)
+
+
+def _text(text: str) -> str:
+    return b64encode(text.encode()).decode()

@@ -1,0 +1,104 @@
+"""The Redis port of one kvgossip node beside Redis: hot GETs and durable SETs, with and without pipelining.
+
+The method is that of ``python -m bench peers``, and here both servers receive the same bytes. Each turn
+measures both servers with and without pipelining, so that every ratio is taken within one turn.
+``--report`` also regenerates the tables of the docs.
+"""
+
+import argparse
+import os
+from dataclasses import replace
+from functools import partial
+
+from bench.comparison.clients import RedisClient
+from bench.comparison.generator import IN_FLIGHT
+from bench.comparison.measuring import FILL_S_MAX, fill, in_turns, measurements, warm_caches
+from bench.comparison.servers import (
+    GENERATOR_CORE,
+    REDIS,
+    Deployment,
+    choose_servers,
+    running,
+    start_kvgossip,
+    versions,
+)
+from bench.comparison.workload import Load
+from bench.harness.environment import Figures, write_result
+from bench.harness.prefilled_store import VALUE_BYTES
+from bench.reporting.report import main as write_tables
+from kvgossip.cli.local_cluster import LocalCluster, free_addresses
+
+PIPELINE_DEPTH = 16
+TARGETS_MIN = {
+    "get_to_redis": 1.0,
+    "set_to_redis": 0.45,
+    "get_pipelined_to_unpipelined": 3.0,
+    "set_pipelined_to_unpipelined": 3.0,
+}
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench redis")
+    parser.add_argument("--keys", type=int, default=10_000, help="hot keys (default 10,000)")
+    parser.add_argument("--runs", type=int, default=7, help="turns (default 7)")
+    parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement (default 1)")
+    parser.add_argument("--report", action="store_true", help="regenerate the tables of the docs")
+    options = parser.parse_args(arguments)
+    if not choose_servers(REDIS):
+        raise SystemExit("there is nothing to compare with")
+    os.sched_setaffinity(0, {GENERATOR_CORE})
+    runs = compare(options.keys, turns=options.runs, seconds=options.seconds)
+    parameters: dict[str, object] = {
+        "keys": options.keys,
+        "value_bytes": VALUE_BYTES,
+        "connections": IN_FLIGHT,
+        "pipeline_depth": PIPELINE_DEPTH,
+        "seconds": options.seconds,
+        "versions": versions([REDIS]),
+    }
+    write_result("redis", parameters, runs, {}, targets_min=TARGETS_MIN)
+    if options.report:
+        write_tables([])
+
+
+def compare(keys: int, *, turns: int, seconds: float) -> list[Figures]:
+    """Return the figures of each turn."""
+    (address,) = free_addresses(1)
+    with (
+        LocalCluster(1, flags=("--redis-listen", address)) as cluster,
+        running(REDIS, 1, is_pinned=True) as redis,
+    ):
+        node = start_kvgossip("kvgossip", cluster.nodes, None, is_pinned=True)
+        node = replace(node, addresses=[address], connect=RedisClient, batch_keys=redis.batch_keys)
+        for server in (node, redis):
+            if not fill(server, keys):
+                raise SystemExit(f"{server.name} cannot be filled within {FILL_S_MAX:.0f} s; lower --keys")
+        warm_caches(node, keys)
+        # Each server runs next to those that its targets compare it with.
+        servers = [redis, node, _pipelined(node), _pipelined(redis)]
+        runs: list[Figures] = [{} for _ in range(turns)]
+        for load in (Load("get", keys, 1.0), Load("set", keys, 0.0)):
+            measured = in_turns(load, measurements(servers, load, h2load=False), turns=turns, seconds=seconds)
+            for run, turn in zip(runs, measured, strict=True):
+                run |= with_pipeline_ratios(load.name, turn)
+        return runs
+
+
+def with_pipeline_ratios(load: str, turn: Figures) -> Figures:
+    """Replace the ratios of unpipelined to pipelined commands by those that start from the pipelined rate."""
+    kept = {key: figure for key, figure in turn.items() if not ("_to_" in key and key.endswith("_pipelined"))}
+    per_s = turn[f"{load}_per_s_kvgossip_pipelined"]
+    return kept | {
+        f"{load}_pipelined_to_unpipelined": per_s / turn[f"{load}_per_s_kvgossip"],
+        f"{load}_pipelined_to_redis": per_s / turn[f"{load}_per_s_redis_pipelined"],
+    }
+
+
+def _pipelined(server: Deployment) -> Deployment:
+    """The same server with the same number of connections, each of which carries a pipeline."""
+    return replace(
+        server,
+        name=f"{server.name}_pipelined",
+        connect=partial(RedisClient, streams=PIPELINE_DEPTH),
+        in_flight=IN_FLIGHT * PIPELINE_DEPTH,
+    )

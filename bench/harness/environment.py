@@ -1,0 +1,124 @@
+"""Where a figure was measured: machine, versions, load; and how a result is written."""
+
+import json
+import os
+import platform
+import statistics
+import sys
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+
+import kvgossip
+from bench.harness.interpreter import explain_refusal, is_optimized
+
+LIBRARIES = (
+    "aiohttp",
+    "httptools",
+    "msgpack",
+    "msgspec",
+    "rocksdict",
+    "sortedcontainers",
+    "uvloop",
+    "xxhash",
+)
+RESULTS = Path(__file__).parents[1] / "results"
+
+Figures = dict[str, float]
+Series = dict[str, list[list[float]]]
+"""Curves by name, each a list of points."""
+
+
+def environment() -> dict[str, object]:
+    return {
+        "date": datetime.now(UTC).strftime("%Y-%m-%d"),
+        "cpu": _cpu_model(),
+        "cores": os.cpu_count(),
+        "memory_gib": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30, 1),
+        "kernel": platform.release(),
+        "implementation": platform.python_implementation(),
+        "python": platform.python_version(),
+        "is_optimized": is_optimized(),
+        "load_average": [round(load, 2) for load in os.getloadavg()],
+        "kvgossip": kvgossip.__version__,
+        "libraries": {name: version(name) for name in LIBRARIES},
+    }
+
+
+def describe_machine(where: Mapping[str, Any]) -> str:
+    """The date, hardware and versions in a saved ``environment()``. Old results lack the Python build."""
+    python = f"{where.get('implementation', 'Python')} {where['python']}"
+    if where.get("is_optimized"):
+        python += " (optimized build)"
+    kernel = where["kernel"].split("-")[0]
+    return f"{where['date']}, {where['cores']} cores of {where['cpu']}, Linux {kernel}, {python}"
+
+
+def write_result(
+    name: str,
+    parameters: dict[str, object],
+    runs: Sequence[Figures],
+    targets: Figures,
+    series: Series | None = None,
+    *,
+    targets_min: Figures | None = None,
+) -> None:
+    """Print and keep ``bench/results/NAME.json``: every run, the median of each figure, and its target.
+
+    ``targets`` are the most that a figure may be, ``targets_min`` the least. On a Python that was built
+    without optimisation the figures are printed and not kept: it raises ``SystemExit``.
+    """
+    least = targets_min or {}
+    medians = _medians(runs)
+    result = {
+        "name": name,
+        "command": f"python -m bench {' '.join(sys.argv[1:])}",
+        "environment": environment(),
+        "parameters": parameters,
+        "runs": list(runs),
+        "median": medians,
+        "target_max": targets,
+        "target_min": least,
+        **({"series": series} if series else {}),
+    }
+    for key, median in medians.items():
+        target = f"  (at most {targets[key]:g})" if key in targets else ""
+        target += f"  (at least {least[key]:g})" if key in least else ""
+        print(f"{name}: {key} = {median:.6g}{target}")
+    _keep(name, result)
+
+
+def write_points(name: str, points: Sequence[tuple[dict[str, object], Sequence[Figures]]]) -> None:
+    """A sweep: for each setting, the median of each figure over its runs, printed and kept like a result."""
+    kept = []
+    for parameters, runs in points:
+        medians = _medians(runs)
+        print(f"{name} {parameters}: {', '.join(f'{key} = {median:.6g}' for key, median in medians.items())}")
+        kept.append({"parameters": parameters, "runs": len(runs), "median": medians})
+    result = {
+        "name": name,
+        "command": f"python -m bench {' '.join(sys.argv[1:])}",
+        "environment": environment(),
+        "points": kept,
+    }
+    _keep(name, result)
+
+
+def _medians(runs: Sequence[Figures]) -> Figures:
+    return {key: statistics.median(run.get(key, 0.0) for run in runs) for key in runs[0]}
+
+
+def _keep(name: str, result: Mapping[str, object]) -> None:
+    if not is_optimized():
+        sys.exit(explain_refusal())
+    RESULTS.mkdir(exist_ok=True)
+    (RESULTS / f"{name}.json").write_text(json.dumps(result, indent=2) + "\n")
+
+
+def _cpu_model() -> str:
+    for line in Path("/proc/cpuinfo").read_text().splitlines():
+        if line.startswith("model name"):
+            return line.split(":", 1)[1].strip()
+    return platform.processor() or "unknown"

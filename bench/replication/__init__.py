@@ -1,0 +1,1 @@
+"""Benchmarks of gossip, anti-entropy, bootstrapping and membership."""

@@ -1,0 +1,133 @@
+"""Idle: what nodes without clients use of the processor and send, in all.
+
+Every node is in a network namespace of its own, so what it sends is counted by the kernel, with all headers
+and acknowledgements. With ``--before DIR`` every other node runs the code of another checkout, so both are
+measured in the same seconds. Needs root, iproute2, iptables.
+"""
+
+import argparse
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from bench.harness.checkout import use_checkout
+from bench.harness.environment import Figures, write_result
+from bench.harness.namespaces import Network, network
+from kvgossip.cli.local_cluster import ClusterError, LocalCluster, NodeProcess
+
+FEW = 8
+TOGETHER = 2
+"""Nodes that start at a time: what a start costs is not what is measured."""
+CALM_CORES = 1.0
+"""Of two: that all nodes together use less shows that the last ones have settled."""
+SEEDS = 3
+TARGETS_FEW = {"idle_bytes_per_s": 500.0, "idle_cpu_share": 0.003}
+TARGETS_MANY = {"idle_bytes_per_s": 20_000.0, "idle_cpu_share": 0.007, "runs_without_rest": 0.0}
+START_TIMEOUT_S = 300.0
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench idle")
+    parser.add_argument("--nodes", type=int, default=5)
+    parser.add_argument("--settle", type=float, default=30.0, help="seconds from the start that do not count")
+    parser.add_argument("--seconds", type=float, default=60.0)
+    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--before", type=Path, metavar="DIR", help="a checkout to compare with")
+    options = parser.parse_args(arguments)
+    if options.before is None:
+        runs = measure_runs(options.nodes, options.settle, options.seconds, options.runs)
+    else:
+        runs = compare(options.nodes, options.settle, options.seconds, options.runs, options.before)
+    parameters = {"nodes": options.nodes, "settle_s": options.settle, "seconds": options.seconds}
+    targets = TARGETS_FEW if options.nodes <= FEW else TARGETS_MANY
+    if options.before is not None:
+        targets = {"cpu_to_before": 0.75}
+    write_result(f"idle-{options.nodes}-nodes", parameters, runs, targets)
+
+
+def measure_runs(count: int, settle_s: float, seconds: float, run_count: int) -> list[Figures]:
+    """The runs that came to rest. Each says how many others did not."""
+    runs = []
+    for number in range(1, run_count + 1):
+        try:
+            runs.append(measure(count, settle_s, seconds))
+        except ClusterError as error:
+            print(f"run {number}: {error}", flush=True)
+        else:
+            print(f"run {number}: {runs[-1]}", flush=True)
+    return [figures | {"runs_without_rest": run_count - len(runs)} for figures in runs or [{}]]
+
+
+def measure(count: int, settle_s: float, seconds: float) -> Figures:
+    with LocalCluster(count) as cluster, network(cluster.nodes) as net:
+        began_s = time.monotonic()
+        start(cluster.nodes)
+        at_rest_s = time.monotonic() - began_s
+        time.sleep(settle_s)
+        figures = rest(cluster.nodes, net, seconds)
+        suspicions = sum(node.log.read_text().count('"member-suspect"') for node in cluster.nodes)
+        return figures | {"at_rest_s": at_rest_s, "suspicions": suspicions}
+
+
+def compare(count: int, settle_s: float, seconds: float, turns: int, before: Path) -> list[Figures]:
+    """Turns of one cluster, half of which runs the code in ``before``."""
+    with LocalCluster(count) as cluster, network(cluster.nodes):
+        halves = cluster.nodes[::2], cluster.nodes[1::2]
+        for node in halves[1]:
+            use_checkout(node, before)
+        start(cluster.nodes)
+        time.sleep(settle_s)
+        runs = []
+        for _ in range(turns):
+            first = [sum(node.cpu_seconds for node in half) for half in halves]
+            time.sleep(seconds)
+            now, was = (
+                (sum(node.cpu_seconds for node in half) - used) / len(half) / seconds
+                for half, used in zip(halves, first, strict=True)
+            )
+            runs.append({"idle_cpu_share": now, "idle_cpu_share_before": was, "cpu_to_before": now / was})
+        return runs
+
+
+def start(nodes: Sequence[NodeProcess]) -> None:
+    """Two when the others are calm, each with three seeds: what many use to start is not what is measured."""
+    seeds = [node.peer for node in nodes[: SEEDS + 1]]
+    for node in nodes:
+        others = [seed for seed in seeds if seed != node.peer][:SEEDS]
+        node.command[node.command.index("--seeds") + 1] = ",".join(others)
+    for number in range(0, len(nodes), TOGETHER):
+        few = nodes[number : number + TOGETHER]
+        for node in few:
+            node.start()
+        for node in few:
+            node.wait_ready(START_TIMEOUT_S)
+        wait_calm(nodes[: number + TOGETHER])
+
+
+def wait_calm(nodes: Sequence[NodeProcess]) -> None:
+    """Until all of ``nodes`` together use less than ``CALM_CORES`` for a second. Raises ``ClusterError``."""
+    deadline_s = time.monotonic() + START_TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        before, before_s = sum(node.cpu_seconds for node in nodes), time.monotonic()
+        time.sleep(1.0)
+        if sum(node.cpu_seconds for node in nodes) - before < CALM_CORES * (time.monotonic() - before_s):
+            return
+    raise ClusterError(f"{len(nodes)} nodes found no rest within {START_TIMEOUT_S:.0f} s")
+
+
+def rest(nodes: Sequence[NodeProcess], net: Network, seconds: float) -> Figures:
+    """What each of ``nodes`` sends and uses while nothing happens."""
+    before, before_s = net.sent_bytes(), time.monotonic()
+    cpu_before, cpu_before_s = [node.cpu_seconds for node in nodes], time.monotonic()
+    time.sleep(seconds)
+    cpu = [node.cpu_seconds - first for node, first in zip(nodes, cpu_before, strict=True)]
+    cpu_lasted_s = time.monotonic() - cpu_before_s
+    sent = [after - first for after, first in zip(net.sent_bytes(), before, strict=True)]
+    lasted_s = time.monotonic() - before_s  # to ask many namespaces takes its time
+    return {
+        "idle_bytes_per_s": sum(sent) / len(nodes) / lasted_s,
+        "idle_bytes_per_s_max": max(sent) / lasted_s,
+        "idle_cpu_share": sum(cpu) / len(nodes) / cpu_lasted_s,
+        "idle_cpu_share_max": max(cpu) / cpu_lasted_s,
+        "resident_mib": sum(node.resident_bytes for node in nodes) / len(nodes) / 2**20,
+    }

@@ -1,0 +1,1 @@
+"""Generates the tables and plots of the documentation from the stored results."""

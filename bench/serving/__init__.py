@@ -1,0 +1,1 @@
+"""Benchmarks of request handling on one node: throughput, latency and event loop stalls."""

@@ -1,0 +1,51 @@
+"""Page: what an open page of /ui costs the node that serves it. Needs chromium."""
+
+import argparse
+import time
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from bench.harness.environment import Figures, write_result
+from bench.harness.prefilled_store import fill_directory
+from bench.replication.idle import wait_calm
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess
+from tests.clients.tab import Tab, open_tab
+
+SCREENS = {"cluster": "#/cluster", "changes": "#/changes"}
+TARGETS = {"cluster_cpu_share": 0.03, "changes_cpu_share": 0.03}
+"""A node alone uses about 0.01, and a page may add 0.02."""
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench page")
+    parser.add_argument("--keys", type=int, default=100_000)
+    parser.add_argument("--seconds", type=float, default=20.0)
+    parser.add_argument("--runs", type=int, default=3)
+    options = parser.parse_args(arguments)
+    with TemporaryDirectory() as home, LocalCluster(1) as cluster, open_tab(Path(home)) as tab:
+        node = cluster.nodes[0]
+        fill_directory(node, options.keys)
+        cluster.start()
+        cluster.wait_ready()
+        wait_calm([node])
+        runs = [measure(node, tab, options.seconds) for _ in range(options.runs)]
+    write_result("page", {"keys": options.keys, "seconds": options.seconds}, runs, TARGETS)
+
+
+def measure(node: NodeProcess, tab: Tab, seconds: float) -> Figures:
+    """The share of a core that the node uses alone, and while each screen is open."""
+    figures = {"alone_cpu_share": share_of(node, seconds)}
+    for name, screen in SCREENS.items():
+        tab.open(f"{node.url}/ui{screen}")
+        tab.until("document.querySelector('h1')")
+        figures[f"{name}_cpu_share"] = share_of(node, seconds)
+        asked = tab.run("performance.getEntriesByType('resource').length")
+        assert asked > seconds / 4, f"the page has asked only {asked} times"
+        tab.call("Page.navigate", url="about:blank")
+    return figures
+
+
+def share_of(node: NodeProcess, seconds: float) -> float:
+    before, began_s = node.cpu_seconds, time.monotonic()
+    time.sleep(seconds)
+    return (node.cpu_seconds - before) / (time.monotonic() - began_s)

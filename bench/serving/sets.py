@@ -1,0 +1,167 @@
+"""A set of a million members, beside a set of Redis in the same run.
+
+Two nodes of a cluster on loopback, and one Redis that syncs each write. Over one connection each server is
+asked in turns: for an add, for a page of 1,000 members, for the number of all. What an add costs on the wire
+is what the first node sent to the other one meanwhile. Members have 20 bytes.
+"""
+
+import argparse
+import json
+import socket
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+from bench.harness.environment import Figures, write_result
+from kvgossip.cli.local_cluster import LocalCluster, NodeProcess, free_addresses
+
+FILLED_AT_ONCE = 1_000
+SMALL = 1_000
+"""Members of the set beside the large one: an add must cost the same there."""
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench sets")
+    parser.add_argument("--members", type=int, default=1_000_000)
+    parser.add_argument("--runs", type=int, default=7)
+    parser.add_argument("--adds", type=int, default=500, help="of each run")
+    options = parser.parse_args(arguments)
+    with LocalCluster(2) as cluster, redis(cluster.directory / "redis") as (other, aof):
+        cluster.start()
+        cluster.wait_ready()
+        node = Asker(cluster.nodes[0])
+        for name, count in (("small", SMALL), ("large", options.members)):
+            for start in range(0, count, FILLED_AT_ONCE):
+                members = [member_of(number) for number in range(start, min(start + FILLED_AT_ONCE, count))]
+                node.ask("POST", f"/v1/set/{name}", json.dumps({"add": members}).encode())
+                other.ask("SADD", name, *members)
+        until_equal(cluster)
+        disk = size_of(cluster.nodes[0].data_dir) / (options.members + SMALL)
+        aof_size = size_of(aof) / (options.members + SMALL)
+        runs = [
+            measure(node, other, options.members + turn * options.adds, options.adds)
+            | {"disk_bytes": disk, "redis_disk_bytes": aof_size}
+            for turn in range(options.runs)
+        ]
+    write_result("sets", {"members": options.members, "adds": options.adds, "member_bytes": 20}, runs, {})
+
+
+def measure(node: "Asker", other: "Redis", first: int, adds: int) -> Figures:
+    """``first``: the first member that is new."""
+    names = [member_of(number) for number in range(first, first + adds)]
+    sent = node.sent_bytes()
+    found = {
+        "add_ms": median_ms(lambda name: node.ask("PUT", f"/v1/set/large?member={name}"), names),
+        "redis_add_ms": median_ms(lambda name: other.ask("SADD", "large", name), names),
+    }
+    wire = (node.sent_bytes() - sent) / adds
+    tail, few = names[: adds // 5], range(15)
+    return found | {
+        "add_to_small_ms": median_ms(lambda name: node.ask("PUT", f"/v1/set/small?member=x{name}"), tail),
+        "page_ms": median_ms(lambda _: node.ask("GET", "/v1/set/large?limit=1000"), few),
+        "redis_page_ms": median_ms(lambda _: other.ask("SSCAN", "large", "0", "COUNT", "1000"), few),
+        "count_ms": median_ms(lambda _: node.ask("GET", "/v1/set/large?count"), range(1)),
+        "redis_count_ms": median_ms(lambda _: other.ask("SCARD", "large"), few),
+        "wire_bytes": wire,
+    }
+
+
+def median_ms(ask: Callable[[Any], object], items: Iterable[object]) -> float:
+    times = []
+    for item in items:
+        started_s = time.perf_counter()
+        ask(item)
+        times.append(time.perf_counter() - started_s)
+    return statistics.median(times) * 1_000
+
+
+def member_of(number: int) -> str:
+    return f"member/{number:013}"
+
+
+def size_of(directory: Path) -> int:
+    return sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
+
+
+def until_equal(cluster: LocalCluster) -> None:
+    askers = [Asker(node) for node in cluster.nodes]
+    while len({str(asker.ask("GET", "/v1/status")["root"]) for asker in askers}) > 1:
+        time.sleep(0.5)
+
+
+class Asker:
+    """One connection to a node."""
+
+    def __init__(self, node: NodeProcess) -> None:
+        host, _, port = node.api.partition(":")
+        self._connection = HTTPConnection(host, int(port), timeout=300)
+
+    def ask(self, method: str, target: str, body: bytes | None = None) -> dict[str, object]:
+        answer = self.text(method, target, body)
+        return json.loads(answer) if answer else {}
+
+    def text(self, method: str, target: str, body: bytes | None = None) -> bytes:
+        self._connection.request(method, target, body)
+        answer = self._connection.getresponse()
+        text = answer.read()
+        if answer.status >= 300:
+            raise RuntimeError(f"{target}: {answer.status} {text[:300]!r}")
+        return text
+
+    def sent_bytes(self) -> float:
+        """What the node has sent to others."""
+        lines = self.text("GET", "/metrics").decode().splitlines()
+        return sum(
+            float(line.split()[-1])
+            for line in lines
+            if line.startswith("kvgossip_peer_bytes_total{") and "sent" in line
+        )
+
+
+class Redis:
+    """One connection to Redis, in its own protocol."""
+
+    def __init__(self, port: int) -> None:
+        self._socket = socket.create_connection(("127.0.0.1", port), timeout=60)
+        self._answers = self._socket.makefile("rb")
+
+    def ask(self, *words: str) -> object:
+        parts = [f"*{len(words)}\r\n".encode()]
+        for word in words:
+            parts.append(f"${len(word.encode())}\r\n{word}\r\n".encode())
+        self._socket.sendall(b"".join(parts))
+        return self._read()
+
+    def _read(self) -> object:
+        line = self._answers.readline().rstrip()
+        kind, rest = line[:1], line[1:]
+        if kind == b"-":
+            raise RuntimeError(rest.decode())
+        if kind == b"*":
+            return [self._read() for _ in range(int(rest))]
+        return self._answers.read(int(rest) + 2)[:-2] if kind == b"$" else rest
+
+
+@contextmanager
+def redis(directory: Path) -> Iterator[tuple[Redis, Path]]:
+    """A server that syncs each write, and where it keeps them."""
+    directory.mkdir()
+    port = int(free_addresses(1)[0].rpartition(":")[2])
+    flags = ("--appendonly", "yes", "--appendfsync", "always", "--save", "", "--bind", "127.0.0.1")
+    command = ["redis-server", "--port", str(port), "--dir", str(directory), *flags]
+    process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+    try:
+        while True:
+            try:
+                yield Redis(port), directory
+                return
+            except ConnectionRefusedError:
+                time.sleep(0.05)
+    finally:
+        process.terminate()
+        process.wait()

@@ -1,0 +1,133 @@
+"""What TLS costs: a GET, a new connection, and a rumor, each with it and without.
+
+Two clusters of two nodes run at the same time and are measured in turns. One has a secret, so its links are
+encrypted, and certificates. It also serves clients without TLS, so the same writes reach both clusters in the
+same way, and only the links between the nodes differ.
+GETs are asked by wrk, over kept connections and over a new one for each. The time of a rumor is from the
+moment in which its write is readable on the first node to that on the second; its cost is the processor time
+of both nodes, with that of the PUT, less what they use at rest.
+"""
+
+import argparse
+import asyncio
+import shutil
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from bench.harness.environment import Figures, write_result
+from bench.harness.http_load import Connection
+from bench.harness.wrk import CONNECTIONS, max_rate
+from kvgossip.cli.bench.load import percentile
+from kvgossip.cli.local_cluster import LocalCluster
+from tests.security.certificates import write_certificate
+
+VALUE_BYTES = 100
+KEYS = 1_000
+SETTLE_S = 3.0
+"""Until the members have found each other, and for the last lines of the traces."""
+Pair = tuple[str, LocalCluster]
+"""What its figures end in, and the nodes."""
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench tls")
+    parser.add_argument("--runs", type=int, default=5, help="turns (default 5)")
+    parser.add_argument("--seconds", type=int, default=4, help="of each measurement (default 4)")
+    parser.add_argument("--rate", type=float, default=200.0, help="writes a second (default 200)")
+    options = parser.parse_args(arguments)
+    if shutil.which("wrk") is None:
+        raise SystemExit("this needs wrk: apt-get install wrk")
+    trace = ("--trace", "{dir}/{name}.trace")
+    with ExitStack() as cleanup:
+        plain = cleanup.enter_context(LocalCluster(2, flags=trace, has_secret=False))
+        tls = cleanup.enter_context(
+            LocalCluster(2, flags=(*trace, "--tls-cert", "{dir}/{name}.pem", "--tls", "allow"))
+        )
+        for node in tls.nodes:
+            write_certificate(tls.directory / f"{node.name}.pem")
+        pairs: list[Pair] = [("", plain), ("_tls", tls)]
+        for _, cluster in pairs:
+            cluster.start()
+            cluster.wait_ready()
+            asyncio.run(fill(cluster.nodes[0].api))
+        time.sleep(SETTLE_S)
+        runs = [measure(pairs, options.seconds, options.rate) for _ in range(options.runs)]
+    parameters: dict[str, object] = {
+        "nodes": 2,
+        "keys": KEYS,
+        "value_bytes": VALUE_BYTES,
+        "connections": CONNECTIONS,
+        "writes_per_s": options.rate,
+        "seconds": options.seconds,
+    }
+    write_result("tls", parameters, runs, {})
+
+
+def measure(pairs: list[Pair], seconds: int, rate_hz: float) -> Figures:
+    """One turn of each."""
+    figures: Figures = {}
+    for ending, cluster in pairs:
+        address = f"{'https' if ending else 'http'}://{cluster.nodes[0].api}"
+        figures[f"get{ending}_per_s"] = ask(address, seconds)
+        figures[f"connect{ending}_per_s"] = ask(address, seconds, "-H", "Connection: close")
+    for ending, cluster in pairs:
+        figures |= {
+            name + ending + unit: value for (name, unit), value in spread(cluster, seconds, rate_hz).items()
+        }
+    return figures
+
+
+def ask(address: str, seconds: int, *flags: str) -> float:
+    """GETs a second. Raises ``RuntimeError`` if any failed."""
+    return max_rate(address, keys=KEYS, reads=1, seconds=seconds, flags=flags)
+
+
+def spread(cluster: LocalCluster, seconds: float, rate_hz: float) -> dict[tuple[str, str], float]:
+    """How long rumors take, and what each costs both nodes, by name and unit."""
+    at_rest = cpu_seconds(cluster)
+    time.sleep(seconds)
+    before = cpu_seconds(cluster)
+    at_rest = before - at_rest
+    dots = asyncio.run(write(cluster.nodes[0].api, seconds, rate_hz))
+    spent = cpu_seconds(cluster) - before - at_rest
+    time.sleep(SETTLE_S)
+    first, second = (read_trace(cluster.directory / f"{node.name}.trace") for node in cluster.nodes)
+    lags_ms = [(second[dot] - first[dot]) / 1e6 for dot in dots]
+    return {
+        ("rumor_p50", "_ms"): percentile(lags_ms, 0.50),
+        ("rumor_p99", "_ms"): percentile(lags_ms, 0.99),
+        ("rumor_cpu", "_us"): spent / len(dots) * 1e6,
+    }
+
+
+def cpu_seconds(cluster: LocalCluster) -> float:
+    return sum(node.cpu_seconds for node in cluster.nodes)
+
+
+async def fill(address: str) -> None:
+    connection = await Connection.open(address)
+    for number in range(KEYS):
+        await connection.put(f"k/{number:018}", b"v" * VALUE_BYTES)
+    await connection.close()
+
+
+async def write(address: str, seconds: float, rate_hz: float) -> list[str]:
+    """The dots of writes that were sent one after the other, none before its time."""
+    connection = await Connection.open(address)
+    started_s, dots = time.monotonic(), []
+    for number in range(int(rate_hz * seconds)):
+        await asyncio.sleep(started_s + number / rate_hz - time.monotonic())
+        answer = await connection.put(f"rumor/{number}", b"v" * VALUE_BYTES)
+        dots.append(answer.header("Kv-Dot"))
+    await connection.close()
+    return dots
+
+
+def read_trace(path: Path) -> dict[str, int]:
+    """When each dot became readable, in nanoseconds."""
+    seen: dict[str, int] = {}
+    for line in path.read_text().splitlines():
+        dot, at_ns = line.split()
+        seen.setdefault(dot, int(at_ns))
+    return seen

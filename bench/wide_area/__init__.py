@@ -1,0 +1,1 @@
+"""Benchmarks of replication between sites over emulated wide-area links."""

@@ -1,0 +1,134 @@
+"""The rows of ``python -m bench wan``: what each one does, on which link, and what its targets are."""
+
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+
+from bench.harness.environment import Figures
+from bench.wide_area.sites import Link
+
+ALGORITHMS = ("bbr", "cubic")
+"""TCP congestion control. The targets apply to the first."""
+LINK = Link(rtt_ms=150, mbit=10, loss=0.01)
+WINDOW_S = 5.0
+
+
+class Scenario(StrEnum):
+    HEAL = "heal"
+    FIRST_COPY = "first-copy"
+    LARGE_VALUES = "large-values"
+    STEADY_WRITES = "steady-writes"
+    WINDOW = "window"
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One setting.
+
+    The cluster starts with ``keys`` keys, and has ``nodes`` nodes at each of its ``sites``. Each run makes
+    ``writes`` writes, and gives up after waiting ``timeout_s`` for convergence. ``outage_s`` is the mean
+    duration of a partition.
+    """
+
+    title: str
+    scenario: Scenario
+    keys: int
+    writes: int
+    timeout_s: float
+    targets: Figures = field(default_factory=dict)
+    link: Link = LINK
+    sites: int = 2
+    nodes: int = 1
+    outage_s: float = 16.0
+    large_value_bytes: int = 1_000_000
+    runs: int = 5
+
+    def shrunk(self) -> "Row":
+        """The same row with little data and one run, which only shows that the benchmark works."""
+        return replace(
+            self,
+            keys=min(self.keys, 500),
+            writes=min(self.writes, 20),
+            outage_s=2.0,
+            large_value_bytes=20_000,
+            runs=1,
+        )
+
+
+ROWS = {
+    "heal-10000": Row(
+        "heal 10,000 of 100,000 keys",
+        Scenario.HEAL,
+        keys=100_000,
+        writes=10_000,
+        timeout_s=90,
+        targets={"converged_s": 5.0},
+    ),
+    "heal-100": Row(
+        "heal 100 of 100,000 keys",
+        Scenario.HEAL,
+        keys=100_000,
+        writes=100,
+        timeout_s=30,
+        targets={"converged_s": 2.0},
+    ),
+    "first-copy": Row(
+        "bootstrap a node with 100,000 keys",
+        Scenario.FIRST_COPY,
+        keys=100_000,
+        writes=0,
+        timeout_s=180,
+        targets={"converged_s": 12.0},
+    ),
+    "large-values": Row(
+        "ten values of 1 MB at 1 Mbit/s",
+        Scenario.LARGE_VALUES,
+        keys=1_000,
+        writes=10,
+        timeout_s=180,
+        targets={"converged_s": 100.0, "small_write_delay_s": 2.0},
+        link=replace(LINK, mbit=1),
+    ),
+    "windows": Row(
+        "heal 200 keys in a 5-second window",
+        Scenario.WINDOW,
+        keys=100_000,
+        writes=200,
+        timeout_s=WINDOW_S,
+        targets={"converged_s": 4.0},
+        link=replace(LINK, rtt_ms=300, mbit=2),
+        outage_s=60 - WINDOW_S,
+        runs=6,
+    ),
+    "two-zones": Row(
+        "steady writes, 3+3 nodes",
+        Scenario.STEADY_WRITES,
+        keys=1_000,
+        writes=300,
+        timeout_s=30,
+        targets={"crossings": 1.1},
+        nodes=3,
+    ),
+    "three-zones": Row(
+        "steady writes, 3+3+3 nodes",
+        Scenario.STEADY_WRITES,
+        keys=1_000,
+        writes=300,
+        timeout_s=30,
+        targets={"crossings": 1.1},
+        sites=3,
+        nodes=3,
+    ),
+    "two-zones-heal": Row(
+        "heal 1,000 of 10,000 keys, 3+3 nodes",
+        Scenario.HEAL,
+        keys=10_000,
+        writes=1_000,
+        timeout_s=60,
+        targets={"crossings": 1.1},
+        nodes=3,
+    ),
+}
+
+
+def result_name(row: str, algorithm: str) -> str:
+    return f"wan-{row}-{algorithm}"

@@ -1,0 +1,84 @@
+"""The tables of ``python -m bench wan``: BBR beside CUBIC, followed by the cost of each measurement."""
+
+from collections.abc import Mapping
+from statistics import median, median_high
+from typing import Any
+
+from bench.harness.environment import describe_machine
+from bench.wide_area.cases import ALGORITHMS, ROWS, Row, Scenario, result_name
+
+NOT_MEASURED = "not measured"
+_FIGURES = {
+    "converged_s": "time to converge",
+    "small_write_delay_s": "longest delay of a small write",
+    "crossings": "crossings per write and zone",
+}
+
+Result = dict[str, Any]
+
+
+def render_wan(results: Mapping[str, Result]) -> str:
+    """Both tables and their origin. A row may lack either result, or both."""
+    summary = ["| scenario | figure | physical limit | BBR | CUBIC | target with BBR |", "|---" * 6 + "|"]
+    costs = ["| scenario | TCP | runs | range | traffic | CPU time | load average |", "|---" * 7 + "|"]
+    machines: dict[str, None] = {}
+    for name, row in ROWS.items():
+        found = [results.get(result_name(name, algorithm)) for algorithm in ALGORITHMS]
+        summary += [_summary_line(row, key, found) for key in row.targets]
+        for result in filter(None, found):
+            costs.append(_cost_line(row, result))
+            machines[describe_machine(result["environment"])] = None
+    if not machines:
+        return "\n".join([*summary, "", "`python -m bench wan`"])
+    return "\n".join([*summary, "", *costs, "", f"`python -m bench wan`, {'; '.join(machines)}."])
+
+
+def _summary_line(row: Row, key: str, found: list[Result | None]) -> str:
+    """The median run, or the slowest window: the target applies to every window."""
+    is_window = row.scenario is Scenario.WINDOW
+    shown, target = [], f"at most {_show(key, row.targets[key])}"
+    for result in found:
+        if result is None:
+            shown.append(NOT_MEASURED)
+            continue
+        values = [run[key] for run in result["runs"]]
+        value = max(values) if is_window else median(values)
+        is_bound = _is_timeout(result, key, max(values) if is_window else median_high(values))
+        shown.append(_show(key, value, is_bound=is_bound))
+        if result is found[0] and (is_bound or value > row.targets[key]):
+            target += " (missed)"
+    figure = _FIGURES[key] + (" in the slowest window" if is_window else "")
+    return f"| {' | '.join([row.title, figure, _limit(row, key, found), *shown, target])} |"
+
+
+def _limit(row: Row, key: str, found: list[Result | None]) -> str:
+    if key == "crossings":
+        return "1"
+    if key == "small_write_delay_s":
+        return _show(key, row.link.rtt_ms / 2_000)
+    return next((_show(key, result["median"]["limit_s"]) for result in found if result), "–")
+
+
+def _cost_line(row: Row, result: Result) -> str:
+    key, medians = next(iter(row.targets)), result["median"]
+    values = [run[key] for run in result["runs"]]
+    ends = [_show(key, end, is_bound=_is_timeout(result, key, end)) for end in (min(values), max(values))]
+    timeouts = sum(run["timed_out"] for run in result["runs"])
+    cells = [
+        row.title,
+        result["parameters"]["congestion_control"].upper(),
+        f"{len(values)}" + (f" ({timeouts:.0f} timed out)" if timeouts else ""),
+        " to ".join(dict.fromkeys(ends)),
+        f"{medians['link_bytes'] / 1e6:.3g} MB",
+        f"{medians['nodes_cpu_s']:.3g} s",
+        f"{medians['load_average']:.1f}",
+    ]
+    return f"| {' | '.join(cells)} |"
+
+
+def _is_timeout(result: Result, key: str, value: float) -> bool:
+    return key == "converged_s" and bool(value >= result["parameters"]["timeout_s"])
+
+
+def _show(key: str, value: float, *, is_bound: bool = False) -> str:
+    return f"{'more than ' if is_bound else ''}{value:.3g}{' s' if key.endswith('_s') else ''}"
