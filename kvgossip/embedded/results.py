@@ -6,8 +6,7 @@ from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import element_name, is_element, name_of
 from kvgossip.model.tokens.causal_context import encode_context
-from kvgossip.node.read_path.content_type import shown_type
-from kvgossip.node.read_path.view import View
+from kvgossip.node.read_path.view import View, shown_type
 from kvgossip.service.errors import Reason, classify
 
 _STATUSES = {

@@ -17,8 +17,8 @@ from operator import attrgetter
 
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.mv_register import MvEntry
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_entry

@@ -4,7 +4,8 @@ Whoever reads one sees the old text or the new one, also after a power loss.
 """
 
 import os
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from fcntl import LOCK_EX, flock
 from pathlib import Path
@@ -69,3 +70,46 @@ def _take_owner(descriptor: int, real: Path) -> None:
 def _real(path: Path) -> Path:
     """The file behind links, which stay links."""
     return Path(os.path.realpath(path))
+
+
+# MERGED: Notices that files were replaced, such as certificates that were renewed.
+#
+# What counts is the file behind a name, not the name: Kubernetes replaces the folder to which its links lead.
+
+Stamp = tuple[tuple[int, int, int] | None, ...]
+
+
+class WatchedFiles:
+    """Some files, and how they were when they were last asked about."""
+
+    def __init__(self, paths: Iterable[Path | None]) -> None:
+        self._paths = tuple(path for path in paths if path is not None)
+        self._stamp = self._look()
+
+    def have_changed(self) -> bool:
+        """True if one was replaced, written, made or deleted since the last call, or since the beginning."""
+        before, self._stamp = self._stamp, self._look()
+        return self._stamp != before
+
+    def _look(self) -> Stamp:
+        return tuple(_stamp_of(path) for path in self._paths)
+
+
+def _stamp_of(path: Path) -> tuple[int, int, int] | None:
+    try:
+        found = os.stat(path)
+    except OSError:
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns
+
+
+# MERGED: Line ends of text files. Some editors and spreadsheets on macOS still end a line with a lone CR.
+
+_CARRIAGE_RETURNS = re.compile(rb"\r+\n?")
+
+
+def replace_lone_cr(content: bytes) -> bytes:
+    """``content`` with LF in place of each CR that ends a line by itself. CRLF stays."""
+    return _CARRIAGE_RETURNS.sub(
+        lambda run: run[0] if run[0].endswith(b"\n") else b"\n" * len(run[0]), content
+    )

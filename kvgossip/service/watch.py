@@ -8,7 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.ids import Key, Kind, elements_of, is_element
 from kvgossip.model.permissions import Act
 from kvgossip.model.tokens.watch_token import decode_token, encode_token

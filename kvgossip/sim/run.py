@@ -19,8 +19,8 @@ from kvgossip.config import Tuning
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.counter import CountedEntry
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.status import Checked

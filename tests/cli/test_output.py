@@ -8,8 +8,8 @@ import pytest
 
 from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import escape, print_rows, write_value
-from kvgossip.cli.terminal.plural import counted
 from tests.api.server import Served
 
 Captured = pytest.CaptureFixture[bytes]

@@ -11,9 +11,8 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.causality.version_vector import Cover
 from kvgossip.model.crdt.counter import CountedEntry, Plain
 from kvgossip.model.crdt.counter_shards import Part, Tally
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import End, EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.mv_register import MvEntry, Sibling
 from kvgossip.model.crdt.value import Value

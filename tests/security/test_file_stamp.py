@@ -1,6 +1,6 @@
 import os
 
-from kvgossip.security.file_stamp import WatchedFiles
+from kvgossip.security.files import WatchedFiles
 
 
 def test_a_file_that_was_written_replaced_or_deleted_has_changed(tmp_path):

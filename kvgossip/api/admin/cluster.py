@@ -13,14 +13,12 @@ import json
 
 from kvgossip.api.access import note_details
 from kvgossip.api.admin.gc import retirement_json
-from kvgossip.api.admin.member_json import NO_LINK, statuses_json
-from kvgossip.api.admin.seed_json import joined_json
+from kvgossip.api.admin.member_json import NO_LINK, joined_json, statuses_json
 from kvgossip.api.http.body import read_body
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import Query
+from kvgossip.api.http.query import Query, read_seconds
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Answer, Json, json_answer
-from kvgossip.api.http.seconds import read_seconds
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import format_id
 from kvgossip.model.member import STOPPING

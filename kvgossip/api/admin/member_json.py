@@ -7,6 +7,7 @@ from kvgossip.model.member import Member
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.node.interface.status import MemberStatus
 from kvgossip.runtime.member_feed import kind_of
+from kvgossip.runtime.node import Node
 from kvgossip.runtime.transport.transport import LinkState
 
 PHI_DIGITS = 2
@@ -75,4 +76,23 @@ def member_json(member: Member) -> dict[str, Json]:
         "api": member.api,
         "software": member.software,
         "wire_version": member.features,
+    }
+
+
+# MERGED: The JSON of the seeds: what they answered, and whether this node has joined others at all.
+
+
+def joined_json(node: Node) -> dict[str, Json]:
+    """``has_joined`` is false while there are seeds, and none takes this node in, or while most members
+    refuse it: then ``refused_because`` says why.
+    """
+    seeds: list[Json] = [
+        {"seed": status.seed, "state": status.answer.state.value, "reason": status.answer.reason}
+        for status in node.seeds()
+    ]
+    return {
+        "has_joined": node.has_joined,
+        "refused_because": node.refused_because,
+        "seeds": seeds,
+        "unreached_seeds": list(node.unreached_seeds()),
     }

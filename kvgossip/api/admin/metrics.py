@@ -32,8 +32,7 @@ from kvgossip.node.interface.status import MemberStatus, Status
 from kvgossip.node.traffic_stats import KINDS
 from kvgossip.runtime.addresses.seed_status import SeedState
 from kvgossip.runtime.node import Node
-from kvgossip.runtime.telemetry.histogram import Histogram
-from kvgossip.runtime.telemetry.metrics import Measures
+from kvgossip.runtime.telemetry.metrics import Histogram, Measures
 from kvgossip.runtime.telemetry.resource_usage import DISK_FULL, LOOP_STALLED, resident_bytes
 from kvgossip.security.auth.authenticator import Guard
 from kvgossip.security.auth.authenticator import Refusal as Refused

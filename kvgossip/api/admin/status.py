@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from kvgossip.api.admin.gc import retirement_json
 from kvgossip.api.admin.lag import lag_json
-from kvgossip.api.admin.seed_json import joined_json
+from kvgossip.api.admin.member_json import joined_json
 from kvgossip.api.http.cors import READING
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Answer, Json, json_answer

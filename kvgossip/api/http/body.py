@@ -11,6 +11,7 @@ from functools import partial
 from kvgossip.api.http.body_stream import BodyError, CutOffError
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.request import Request
+from kvgossip.api.http.response import Answer
 from kvgossip.config import VALUE_BYTES_MAX
 
 BODY_TIMEOUT_S = 10.0
@@ -123,3 +124,19 @@ def answer_expectation(request: Request) -> None:
             Problem.UNKNOWN_EXPECTATION, "the only supported value of Expect is 100-continue", must_close=True
         )
     request.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+
+# MERGED: A hint for whoever uploads a file with ``curl -F``: the whole form is stored, boundaries included.
+
+_HINT = "the whole multipart form was stored; to store only the file, use curl -T FILE instead of -F"
+
+
+def is_form(content_type: str) -> bool:
+    return content_type.lower().startswith("multipart/form-data")
+
+
+def add_form_hint(request: Request, answer: Answer) -> Answer:
+    """Return the answer to a PUT that has stored its body, with ``Kv-Hint`` if that was a form."""
+    if is_form(request.headers.get("Content-Type", "")):
+        answer.add_headers({"Kv-Hint": _HINT})
+    return answer

@@ -9,6 +9,7 @@ from difflib import get_close_matches
 
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.target import decode_percent
+from kvgossip.service.caller import WAIT_S, parse_seconds
 
 Query = Mapping[str, str]
 
@@ -70,3 +71,24 @@ def _explain_unknown(name: str, known: Collection[str], advice: str | None) -> s
         return f"{name[:100]!r} is not supported; did you mean {meant[0]!r}?"
     taken = f"this endpoint accepts {', '.join(known)}" if known else "this endpoint accepts no parameters"
     return f"{name[:100]!r} is not supported; {taken}. If the '?' is part of the key, encode it as %3F"
+
+
+# MERGED: ``max-wait``: how long a request may wait until the node can do what it asks for.
+
+PARAMETER = "max-wait"
+WAIT_S_MAX = 60.0
+
+
+def read_max_wait(query: Query) -> float:
+    """In seconds. Raises ``ProblemError`` (400)."""
+    wait_s = read_seconds(query, PARAMETER, default=WAIT_S, at_most=WAIT_S_MAX)
+    assert wait_s is not None
+    return wait_s
+
+
+# MERGED: Parameters that are a time: a number of seconds, or a duration such as ``1m30s``.
+
+
+def read_seconds(query: Query, name: str, *, default: float | None, at_most: float) -> float | None:
+    """``default`` if the parameter is not there. Raises ``OperationError``."""
+    return parse_seconds(name, query[name], at_most) if name in query else default

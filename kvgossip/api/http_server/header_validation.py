@@ -17,7 +17,7 @@ persists).
 
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from kvgossip.api.http.form_hint import is_form
+from kvgossip.api.http.body import is_form
 from kvgossip.api.http.head import HTTP_1_1, Head, PlainHead, Version
 from kvgossip.api.http.host import is_host
 from kvgossip.api.http.problem import Problem, ProblemError

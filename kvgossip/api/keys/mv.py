@@ -21,8 +21,7 @@ from kvgossip.model.causality.version_vector import Cover
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.causal_context import decode_context, encode_context
-from kvgossip.node.read_path.content_type import shown_type
-from kvgossip.node.read_path.view import View
+from kvgossip.node.read_path.view import View, shown_type
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 from kvgossip.service import operations
 from kvgossip.service.caller import Caller

@@ -31,10 +31,9 @@ from typing import NamedTuple
 
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import Query, read_flag
+from kvgossip.api.http.query import Query, read_flag, read_seconds
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Answer, Json, Response
-from kvgossip.api.http.seconds import read_seconds
 from kvgossip.api.keys.items import NAMES, describe_with_values, names_of
 from kvgossip.api.keys.json_lines import LINES_MEDIA
 from kvgossip.api.streaming_response import EVENTS_MEDIA, RETRY, Stream, coming_back, wants_events

@@ -4,8 +4,7 @@
 the write that is acknowledged or returned.
 """
 
-from kvgossip.api.http.body import read_body
-from kvgossip.api.http.form_hint import add_form_hint
+from kvgossip.api.http.body import add_form_hint, read_body
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request

@@ -6,14 +6,13 @@ from enum import Enum, auto
 from functools import partial
 
 from kvgossip.api.access import permit_of
-from kvgossip.api.http import max_wait
+from kvgossip.api.http import query as max_wait
 from kvgossip.api.http.cors import READING
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.problem import Problem, ProblemError
-from kvgossip.api.http.query import Query, parse_query
+from kvgossip.api.http.query import Query, parse_query, read_seconds
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Answer, Response
-from kvgossip.api.http.seconds import read_seconds
 from kvgossip.api.http.target import decode_name, decode_percent
 from kvgossip.api.keys import watch
 from kvgossip.api.keys import write_acks as copies

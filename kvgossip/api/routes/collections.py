@@ -1,7 +1,7 @@
 """The routes of sets and maps."""
 
 from kvgossip.api.collections import bulk, element, listing
-from kvgossip.api.http import max_wait
+from kvgossip.api.http import query as max_wait
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request

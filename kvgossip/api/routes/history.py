@@ -3,7 +3,7 @@
 from functools import partial
 
 from kvgossip.api.history import policies, revert, versions
-from kvgossip.api.http import max_wait
+from kvgossip.api.http import query as max_wait
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.keys import write_acks as copies
 from kvgossip.api.routes.adapters import OF_READS, Data, Scope

@@ -1,7 +1,7 @@
 """The routes of applications: single keys, many keys, and batches."""
 
 from kvgossip.api.batches import handler as batch
-from kvgossip.api.http import max_wait
+from kvgossip.api.http import query as max_wait
 from kvgossip.api.http.problem import Problem
 from kvgossip.api.keys import counters_and_ttl, kv, listing, mv, prefix_delete, rewind_report, watch
 from kvgossip.api.keys import key_browser as browsing

@@ -25,7 +25,7 @@ from kvgossip.cli.bench.verification import MissingSample, Verification, batches
 from kvgossip.cli.bench.workload import Operation, Workload, json_record
 from kvgossip.cli.client.concurrency import task_group
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 
 READS_HZ = 100.0
 WRITES_HZ_MAX = 1_000.0

@@ -9,8 +9,8 @@ from kvgossip.cli.bench.chart import chart_lines
 from kvgossip.cli.bench.conflicts import INCLUDES_RECORDS, Conflicts, Version
 from kvgossip.cli.bench.link import LinkShape
 from kvgossip.cli.bench.result import Result
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import escape, table_lines
-from kvgossip.cli.terminal.plural import counted
 
 WIDTH_MAX = 80
 ERRORS_SHOWN = 3

@@ -8,12 +8,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from kvgossip.cli.cluster import member_format as cells
-from kvgossip.cli.cluster.joined import unreached_seeds_warning, why_alone
 from kvgossip.cli.cluster.retirement import lasting
+from kvgossip.cli.cluster.status_format import unreached_seeds_warning, why_alone
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, positive_count, timeout_s
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.humanize import duration
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted, duration
 from kvgossip.errors import LEADS_HERE, REFUSED_BY
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from kvgossip.cli.cluster.inviter import Inviter, ask_inviter, give_first_secret, say
 from kvgossip.cli.flags.arguments import Commands, add_format, add_url, milliseconds, several
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 
 if TYPE_CHECKING:
     from kvgossip.runtime.invitations.store import InvitationFolder

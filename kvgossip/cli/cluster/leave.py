@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kvgossip.cli.flags.arguments import Commands, add_url, timeout_s
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.reply import Reply

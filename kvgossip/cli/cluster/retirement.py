@@ -6,8 +6,7 @@ from typing import Any, TypeAlias
 
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
-from kvgossip.cli.terminal.humanize import duration
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted, duration
 
 Retirement: TypeAlias = dict[str, Any]
 """As ``/v1/cluster/retirement`` has it."""

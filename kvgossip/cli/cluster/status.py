@@ -4,8 +4,8 @@ import argparse
 import json
 from typing import Any
 
-from kvgossip.cli.cluster.joined import said, unreached_seeds_warning, why_alone
 from kvgossip.cli.cluster.retirement import lines
+from kvgossip.cli.cluster.status_format import said, unreached_seeds_warning, why_alone
 from kvgossip.cli.flags.arguments import Commands, add_output, add_url, add_wide
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 from kvgossip.errors import REFUSES_WRITES

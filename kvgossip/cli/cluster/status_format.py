@@ -3,9 +3,52 @@
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
-from kvgossip.cli.cluster.joined import Seed
-from kvgossip.cli.cluster.lag import describe_lag
 from kvgossip.cli.cluster.retirement import lines
+from kvgossip.cli.terminal.humanize import counted, duration
+from kvgossip.errors import by_reason
+
+# MERGED: What a node says of its seeds, for every command that shows it.
+
+Seed: TypeAlias = dict[str, str]
+"""As ``/v1/status`` has it."""
+
+
+def said(seed: Seed) -> str:
+    """The last answer of a seed."""
+    return f"{seed['state']}: {seed['reason']}" if seed["reason"] else seed["state"]
+
+
+def why_alone(answer: dict[str, Any], *, lists_seeds: bool = True) -> str | None:
+    """Why the node belongs to no cluster although it has seeds, or knows members; None if it does.
+
+    Without ``lists_seeds``, the state of each seed is left out: the caller has shown it already.
+    """
+    if answer["has_joined"]:
+        return None
+    refused_because = answer["refused_because"]
+    if refused_because is not None:
+        return f"not joined, so writes to this node are not replicated ({refused_because})"
+    summary = "not joined through any seed, so writes to this node are not replicated"
+    if not lists_seeds:
+        return summary
+    others = (
+        (seed["seed"], f"{seed['state']} ({seed['reason']})" if seed["reason"] else seed["state"])
+        for seed in answer["seeds"]
+        if seed["state"] != "itself"
+    )
+    return f"{summary}: {by_reason(others, between=' ')}"
+
+
+def unreached_seeds_warning(answer: dict[str, Any]) -> str | None:
+    """The warning for a node that has joined some peers, but may be cut off from the rest of its cluster."""
+    seeds = answer.get("unreached_seeds")  # release 0.4.0 does not report them
+    if not seeds or not answer["has_joined"]:
+        return None
+    return (
+        f"never reached {'seed' if len(seeds) == 1 else 'seeds'} {', '.join(seeds)} since this node started,"
+        " so it may be missing members and their data; check the network path, or correct --seeds"
+    )
+
 
 Status: TypeAlias = dict[str, Any]
 
@@ -100,3 +143,50 @@ def _health(status: Status) -> Iterator[str]:
         yield TROUBLES.get(name, name)
     if incomplete_because is not None and status["is_ready"]:
         yield f"it {incomplete_because}"
+
+
+# MERGED: The lag of a node in words: what ``kvgossip status`` shows of the ``lag`` field of ``/v1/status``.
+
+_REASONS = {"bootstrap": "bootstrapping", "restore": "syncing after a restore"}
+_UNITS = (("GB", 1e9), ("MB", 1e6), ("kB", 1e3))
+_SOON_MS = 2_000
+
+
+def describe_lag(lag: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield a row that says how much is missing, and one that says how fast it arrives."""
+    yield "lag", f"{_REASONS.get(lag['reason'], 'catching up')}, {_missing(lag)}"
+    yield "progress", _progress(lag)
+
+
+def _missing(lag: dict[str, Any]) -> str:
+    count, size = lag["missing_entries"], lag["missing_bytes"]
+    if count is None:
+        return "behind by an unknown number of entries"
+    if count == 0:
+        return "finishing the comparison with a peer"
+    in_bytes = f" ({_size(size)})" if size else ""
+    rounded = round(count, min(3 - len(str(count)), 0))
+    return f"about {counted(rounded, 'entry', 'entries')}{in_bytes} behind"
+
+
+def _progress(lag: dict[str, Any]) -> str:
+    if lag["stalled_ms"]:
+        return f"none for {duration(lag['stalled_ms'])}; check the peers with `kvgossip members`"
+    if not lag["bytes_per_s"]:
+        return "waiting for data"
+    rate, remaining_ms = lag["entries_per_s"], lag["remaining_ms"]
+    speed = f"{rate:,.{0 if rate >= 10 else 1}f} entries/s ({_size(lag['bytes_per_s'])}/s)"
+    if remaining_ms is None:
+        return speed
+    return (
+        f"{speed}, almost done"
+        if remaining_ms < _SOON_MS
+        else f"{speed}, about {duration(remaining_ms)} left"
+    )
+
+
+def _size(count: int) -> str:
+    for unit, size in _UNITS:
+        if count >= size:
+            return f"{count / size:.{1 if count < 10 * size else 0}f} {unit}"
+    return f"{count} B"

@@ -8,7 +8,7 @@ from typing import IO, TYPE_CHECKING
 from kvgossip.cli.files.atomic_output import written_whole
 from kvgossip.cli.flags.arguments import Commands, add_url
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client

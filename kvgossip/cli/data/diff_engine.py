@@ -23,8 +23,8 @@ from kvgossip.cli.data.diff_sources import NOTHING, ExportSide, Look, NodeSide, 
 from kvgossip.cli.files.input_file import opened, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import Listing, note
-from kvgossip.cli.terminal.plural import counted
 from kvgossip.model.ids import Key, Kind, kind_of
 
 WAITING_MAX = 10_000

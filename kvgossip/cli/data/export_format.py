@@ -22,7 +22,7 @@ from kvgossip.api.http.problem import ProblemError
 from kvgossip.cli.data.key_writer import Wanted
 from kvgossip.cli.files.text_lines import TextLine, read_text_lines
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.errors import KvGossipError, LocalError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_key

@@ -13,7 +13,7 @@ from kvgossip.cli.client.client import Client
 from kvgossip.cli.flags.arguments import KINDS, Commands, add_url
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.errors import MAY_LACK_DATA
 
 WRITE_BYTES = 64 << 10

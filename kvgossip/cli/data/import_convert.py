@@ -18,7 +18,7 @@ from kvgossip.cli.data.formats.kubernetes import ConflictOptions
 from kvgossip.cli.data.formats.parsed import HALF_A_PAIR, Found, FoundKey, UnreadableError
 from kvgossip.cli.files.text_lines import TextLine, read_text_lines
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 
 
 @contextmanager

@@ -22,8 +22,8 @@ from kvgossip.cli.data.key_writer import Counts, KeyChange, Values, Wanted, add,
 from kvgossip.cli.files.input_file import opened, seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import Listing, note, tell_who_types
-from kvgossip.cli.terminal.plural import counted
 from kvgossip.model.ids import Key, Kind, kind_of
 
 

@@ -21,8 +21,8 @@ from kvgossip.cli.client.client import Client
 from kvgossip.cli.client.current_values import Present
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import Listing
-from kvgossip.cli.terminal.plural import counted
 from kvgossip.config import ENTRY_BYTES_MAX, SIBLINGS_MAX
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key

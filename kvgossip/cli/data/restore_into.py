@@ -19,8 +19,8 @@ from shlex import quote
 
 from kvgossip.cli.files.backup_input import checked_rows, moment, opened_backup, warn_if_partial
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import confirm
-from kvgossip.cli.terminal.plural import counted
 from kvgossip.errors import BackupError, EncodingError, StoreError
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.encoding.members import decode_member, encode_member

@@ -27,8 +27,8 @@ from kvgossip.cli.files.backup_input import ValuesOf, moment, opened_backup, ver
 from kvgossip.cli.files.input_file import seekable
 from kvgossip.cli.flags.nodes import Nodes
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import Listing, escape
-from kvgossip.cli.terminal.plural import counted
 from kvgossip.client import listings
 from kvgossip.client.http.urls import query_of
 from kvgossip.model.ids import COLLECTIONS, Key, Kind, kind_of, make_key, name_of

@@ -11,9 +11,8 @@ from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.cli.terminal.output import note
 from kvgossip.errors import BackupError, EncodingError
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import End, EndRow
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.members import decode_member
 from kvgossip.model.ids import OF_CLIENTS, Key, Kind, is_element, kind_of, name_of, whole_of

@@ -382,7 +382,7 @@ def _read_file(arguments: argparse.Namespace, file: Path) -> dict[Words, object]
     """The keys of a file. Raises ``CommandError`` if it cannot be read or has an unknown key."""
     import tomllib
 
-    from kvgossip.security.line_ends import replace_lone_cr
+    from kvgossip.security.files import replace_lone_cr
 
     try:
         with file.open("rb") as opened:

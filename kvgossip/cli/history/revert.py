@@ -10,9 +10,9 @@ from kvgossip.cli.history.selection import selected_keys
 from kvgossip.cli.history.times import FORMS, to_text
 from kvgossip.cli.keys.write_options import add_ttl
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import confirm, escape
-from kvgossip.cli.terminal.plural import counted
-from kvgossip.service.history.version_names import is_version
+from kvgossip.service.history.parsing import is_version
 
 if TYPE_CHECKING:
     from kvgossip.cli.client.client import Client

@@ -7,8 +7,8 @@ from shlex import quote
 
 from kvgossip.cli.history.table import ShortIds
 from kvgossip.cli.history.times import shown_time
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import escape, note, print_json, print_rows, table_lines
-from kvgossip.cli.terminal.plural import counted
 from kvgossip.client.history.results import Reverted, RevertedKey
 
 PREVIEW_KEYS_MAX = 20

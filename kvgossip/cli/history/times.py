@@ -4,8 +4,7 @@ import re
 from time import gmtime, strftime
 
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
-from kvgossip.service.history.parsing import parse_time_ms
-from kvgossip.service.history.version_names import EXAMPLE, is_version
+from kvgossip.service.history.parsing import EXAMPLE, is_version, parse_time_ms
 
 _SHOWN = re.compile(r"(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d)(:\d\d)?(\.\d+)?(?: ?UTC)?", re.ASCII)
 _DATE = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)

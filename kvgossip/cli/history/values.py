@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from kvgossip.cli.client.client import Client, raw
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.client.history import calls
 from kvgossip.client.history.results import Version
 

@@ -22,8 +22,8 @@ from kvgossip.cli.host.account_file import (
     say,
 )
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import escape
-from kvgossip.cli.terminal.plural import counted
 
 if TYPE_CHECKING:
     from kvgossip.model.permissions import Right

@@ -13,7 +13,7 @@ from shlex import quote
 from typing import NamedTuple, TypeVar
 
 from kvgossip.cli.terminal.exit_code import CommandError
-from kvgossip.security.line_ends import replace_lone_cr
+from kvgossip.security.files import replace_lone_cr
 from kvgossip.security.tls.certificate_authority import (
     NODE_LIFE,
     THIS_MACHINE,

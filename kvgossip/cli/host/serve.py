@@ -311,7 +311,7 @@ async def _serve(settings: "Settings", stopping: "Stopping") -> bool:
     from kvgossip.runtime.node import Node
     from kvgossip.runtime.settings import SettingsError
     from kvgossip.runtime.telemetry.log import Log, LogHandler
-    from kvgossip.store.rocks.priority import lower_background_priority
+    from kvgossip.store.rocks.database import lower_background_priority
 
     asked_to_stop = asyncio.Event()  # an operator can set it too, over HTTP
     loop = asyncio.get_running_loop()

@@ -10,9 +10,9 @@ import sys
 from kvgossip.cli.flags.arguments import Commands, add_context, add_format, add_url, check_context, key_kind
 from kvgossip.cli.flags.key_selection import LOOKUPS_MAX, add_keys_or_prefix, chosen_prefix, explain_pattern
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.names import escape_fully, print_names
 from kvgossip.cli.terminal.output import confirm, is_interactive, note
-from kvgossip.cli.terminal.plural import counted
 
 
 def add_command(commands: Commands) -> None:

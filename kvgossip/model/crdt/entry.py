@@ -6,7 +6,7 @@ to know it; stores and protocols do not.
 """
 
 from kvgossip.model.crdt.counter import CountedEntry, merge_counted
-from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.mv_register import MvEntry
 from kvgossip.model.crdt.value import Value

@@ -12,8 +12,7 @@ from collections.abc import Callable
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.crdt.counter import CountedEntry, Plain
 from kvgossip.model.crdt.counter_shards import Part
-from kvgossip.model.crdt.end_row import EndRow
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import End, EndRow
 from kvgossip.model.encoding.registers import ascending, checked_dot, checked_stamp, require, require_format
 from kvgossip.model.ids import ReplicaId
 

@@ -26,8 +26,8 @@ from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.intervals import Runs
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CountedEntry, Plain
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.encoding.counters import (
     COUNTED_FORMAT,

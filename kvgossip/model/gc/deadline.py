@@ -8,8 +8,8 @@ a set or a map is over as a whole. 0 means never.
 
 from kvgossip.model.causality.hlc import Stamp, stamp_at, stamp_ms
 from kvgossip.model.crdt.counter import CountedEntry
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.mv_register import MvEntry
 

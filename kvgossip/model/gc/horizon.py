@@ -24,8 +24,8 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import CountedEntry
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 

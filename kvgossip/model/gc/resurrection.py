@@ -18,9 +18,8 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import NOTHING, CountedEntry, Plain, as_counted
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry, live_values
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import End, EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.mv_register import MvEntry, Sibling
 from kvgossip.model.gc.horizon import Frontier

@@ -26,8 +26,8 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.counter import CountedEntry
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.mv_register import MvEntry
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.gc.deadline import END, NEVER, TOMBSTONE, due_of, due_of_end, due_of_tombstone

@@ -12,12 +12,11 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.causality.version_vector import Cover
 from kvgossip.model.crdt.counter import CountedEntry, number_of, shown_element
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import End, EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.mv_register import MvEntry, Sibling
-from kvgossip.model.crdt.value import Value
+from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.encoding.registers import peek_sibling
 from kvgossip.model.ids import Key, Kind, is_element, whole_of
@@ -178,3 +177,28 @@ def _view_or_error(
         return view_of(key, entry, version, wall_ms, find_end(rows, key))
     except (CorruptRowError, EncodingError) as error:
         return error
+
+
+# MERGED: The type of a value that is answered as it is.
+#
+# ``curl -d`` calls everything that it sends a form, and that type is stored with the value. A browser would
+# save such a value to a file. So text that came as a form is answered as text. Answers in JSON have the type
+# that is stored: exports and comparisons need it.
+
+FORM = "application/x-www-form-urlencoded"
+TEXT = "text/plain; charset=utf-8"
+
+
+def shown_type(value: Value) -> str:
+    """What ``Content-Type`` says of the value."""
+    content_type = value.content_type
+    if not content_type:
+        return DEFAULT_CONTENT_TYPE
+    return TEXT if content_type.startswith(FORM) and _is_text(value.body) else content_type
+
+
+def _is_text(body: bytes) -> bool:
+    try:
+        return "\0" not in body.decode()
+    except UnicodeDecodeError:
+        return False

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.counter import CountedEntry
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry, is_renewal, merge_entries
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.mv_register import MvEntry
 from kvgossip.model.encoding.counters import COUNTED_FORMAT

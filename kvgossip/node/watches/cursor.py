@@ -30,8 +30,8 @@ from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.counter import CountedEntry
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.gc.horizon import Frontier
 from kvgossip.model.ids import Key, Kind, kind_of

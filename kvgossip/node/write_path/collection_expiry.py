@@ -4,8 +4,7 @@ from itertools import chain
 
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter import shown_value
-from kvgossip.model.crdt.end_row import EndRow
-from kvgossip.model.crdt.expiry import next_end
+from kvgossip.model.crdt.expiry import EndRow, next_end
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.encoding.registers import peek_sibling
 from kvgossip.model.ids import Key, elements_of

@@ -3,8 +3,7 @@
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter import CountedEntry, Plain, shown_value
-from kvgossip.model.crdt.end_row import EndRow
-from kvgossip.model.crdt.expiry import End, is_passed
+from kvgossip.model.crdt.expiry import End, EndRow, is_passed
 from kvgossip.model.crdt.mutations import Moment
 from kvgossip.model.digest import entry_digest, format_digest
 from kvgossip.model.encoding.entries import decode_entry, encode_entry, written_bytes

@@ -19,7 +19,6 @@ from random import Random
 from kvgossip.config import RumorTargets, Tuning
 from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import Phase
-from kvgossip.protocol.cross_zone.bootstrap import choose_source
 from kvgossip.protocol.cross_zone.delegation import POLL_MS, Delegation
 from kvgossip.protocol.cross_zone.reachability import Reachability
 from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, PROBED_MAX
@@ -369,3 +368,17 @@ class ZoneRouter:
         self._want_at(source, now_ms)
         self._want_at(address, now_ms + self._timeout_ms)
         return False
+
+
+# MERGED: Where a node that is bootstrapping in a cluster with zones gets its copy of the data.
+#
+# It prefers a complete copy in its own zone. Without one, all new nodes try the gateways of the other zones in
+# the same order. They therefore meet at one gateway, which serves them one at a time (``reservations.py``), and
+# those that waited find a complete copy in their own zone.
+
+
+def choose_source(zone_map: ZoneMap, is_untried: Callable[[Address], bool]) -> Address | None:
+    """The best source that has not been tried yet; None if any peer is as good as another."""
+    gateways = [members[0] for members in zone_map.far.values()]
+    sources = (peer.address for peer in (*zone_map.near, *gateways) if peer.is_bootstrapped)
+    return next(filter(is_untried, sources), None)

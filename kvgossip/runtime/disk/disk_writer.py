@@ -11,7 +11,7 @@ from threading import Thread
 from time import monotonic
 
 from kvgossip.errors import OutcomeUnknownError, StoreError
-from kvgossip.runtime.telemetry.histogram import Histogram
+from kvgossip.runtime.telemetry.metrics import Histogram
 from kvgossip.store.interface import Batch, Store
 
 

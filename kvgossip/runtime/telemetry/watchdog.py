@@ -17,7 +17,7 @@ from time import monotonic, process_time
 
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.clock import shared_pause_s
-from kvgossip.runtime.telemetry.histogram import Histogram
+from kvgossip.runtime.telemetry.metrics import Histogram
 
 BEAT_S = 0.25
 IDLE_BEAT_S = 1.0

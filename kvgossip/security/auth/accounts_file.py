@@ -30,7 +30,7 @@ from shlex import quote
 from kvgossip.errors import LocalError
 from kvgossip.model.permissions import Act, Right, RightError, Rights
 from kvgossip.security.auth.password_hash import PasswordHash, ProofError, check_token_hash, composed
-from kvgossip.security.line_ends import replace_lone_cr
+from kvgossip.security.files import replace_lone_cr
 
 FILE_BYTES_MAX = 16 << 20
 ACCOUNTS_MAX = 20_000

@@ -21,7 +21,7 @@ from kvgossip.security.auth.credential_cache import KnownClients
 from kvgossip.security.auth.credentials import Credentials, CredentialsError
 from kvgossip.security.auth.errors import Refusal, UnknownClientError
 from kvgossip.security.auth.password_verifier import Guesses, ReportEvent
-from kvgossip.security.file_stamp import WatchedFiles
+from kvgossip.security.files import WatchedFiles
 
 __all__ = ["Guard", "Refusal", "ReportEvent", "UnknownClientError"]
 

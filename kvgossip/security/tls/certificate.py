@@ -19,7 +19,7 @@ from shlex import quote
 from typing import Any
 
 from kvgossip.errors import LocalError
-from kvgossip.security.line_ends import replace_lone_cr
+from kvgossip.security.files import replace_lone_cr
 from kvgossip.security.tls.pipes import readable_once
 
 FILE_BYTES_MAX = 1 << 20

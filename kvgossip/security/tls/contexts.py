@@ -9,7 +9,7 @@ import ssl
 import time
 
 from kvgossip.security.auth.authenticator import ReportEvent
-from kvgossip.security.file_stamp import WatchedFiles
+from kvgossip.security.files import WatchedFiles
 from kvgossip.security.tls.certificate import Certificate, CertificateError, CertificateFiles
 
 LOOK_EVERY_S = 2.0

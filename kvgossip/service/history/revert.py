@@ -23,10 +23,9 @@ from kvgossip.service import operations, ranges
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason, partly_applied
-from kvgossip.service.history.parsing import FORMS, format_time, parse_time_ms
+from kvgossip.service.history.parsing import EXAMPLE, FORMS, format_time, is_version, parse_time_ms
 from kvgossip.service.history.revert_plan import Action, Step, end_of, last_change, plan_time, plan_version
 from kvgossip.service.history.sync import synchronize
-from kvgossip.service.history.version_names import EXAMPLE, is_version
 from kvgossip.service.history.versions import PAGE_S, RecordedKeys, find_version, read_history
 
 PAGE_KEYS_MAX = 1_000

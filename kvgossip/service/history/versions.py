@@ -15,9 +15,8 @@ from kvgossip.node.read_path.scan import STEP_BYTES
 from kvgossip.service.caller import Caller
 from kvgossip.service.completeness import check_complete
 from kvgossip.service.errors import OperationError, Reason
-from kvgossip.service.history.parsing import FORMS, parse_time_ms
+from kvgossip.service.history.parsing import EXAMPLE, FORMS, is_version, names_dot, parse_time_ms
 from kvgossip.service.history.policies import find_policy
-from kvgossip.service.history.version_names import EXAMPLE, is_version, names_dot
 from kvgossip.service.ranges import decode_cursor, encode_cursor
 
 PAGE_S = 0.5

@@ -4,7 +4,7 @@ They come from a watch, which reports states. So changes in quick succession app
 every write of a string is ``set``, whatever command made it.
 """
 
-from kvgossip.model.crdt.end_row import EndRow
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.ids import Kind, is_element, is_whole, whole_of
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason

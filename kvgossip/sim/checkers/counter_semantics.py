@@ -12,8 +12,8 @@ counter whose tombstone was collected on disks that have all been replaced since
 from collections.abc import Sequence
 
 from kvgossip.model.crdt.counter import CountedEntry, shown_value
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.ids import Key, Kind, is_whole
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.counter_operations import Op, TallyChange

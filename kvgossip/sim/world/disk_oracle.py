@@ -17,8 +17,8 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.counter import as_counted
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
+from kvgossip.model.crdt.expiry import EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK

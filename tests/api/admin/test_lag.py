@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvgossip.api.admin.lag import lag_json
-from kvgossip.cli.cluster.lag import describe_lag
+from kvgossip.cli.cluster.status_format import describe_lag
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.node.interface.status import Lag, LagReason
 from kvgossip.node.replica import Replica

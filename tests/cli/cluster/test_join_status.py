@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvgossip.cli.cluster.joined import why_alone
+from kvgossip.cli.cluster.status_format import why_alone
 from kvgossip.cli.local_cluster import free_addresses
 from kvgossip.cli.main import main
 from tests.api.admin.test_members import QUICK, until

@@ -15,7 +15,7 @@ from kvgossip.cli.terminal.output import display_width
 from kvgossip.client.history.results import VersionState
 from kvgossip.errors import EncodingError
 from kvgossip.node.history.recorder import Recorder
-from kvgossip.service.history.version_names import names_dot
+from kvgossip.service.history.parsing import names_dot
 from tests.cli.history.conftest import Run
 from tests.cli.terminal import on_terminal
 from tests.client.timestamps import moment

@@ -9,9 +9,8 @@ from kvgossip.model.causality.version_vector import Cover
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.counter import CountedEntry
 from kvgossip.model.crdt.counter_shards import Part
-from kvgossip.model.crdt.end_row import EndRow
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End
+from kvgossip.model.crdt.expiry import End, EndRow
 from kvgossip.model.crdt.lww_register import KvEntry
 from kvgossip.model.crdt.mv_register import MvEntry, Sibling
 from kvgossip.model.crdt.value import Value

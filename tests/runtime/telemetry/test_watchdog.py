@@ -7,7 +7,7 @@ import pytest
 from kvgossip.node.interface.effects import Event
 from kvgossip.runtime.event_loop import run
 from kvgossip.runtime.telemetry import watchdog as watchdog_module
-from kvgossip.runtime.telemetry.histogram import DURATION_BOUNDS_S, Histogram
+from kvgossip.runtime.telemetry.metrics import DURATION_BOUNDS_S, Histogram
 from kvgossip.runtime.telemetry.watchdog import Watchdog
 from tests.runtime.peers import until
 

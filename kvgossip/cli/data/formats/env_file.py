@@ -16,7 +16,7 @@ import re
 from collections.abc import Iterator
 
 from kvgossip.cli.data.formats.parsed import REPEATED, Found, FoundKey, UnreadableError, found_value, notice
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE
 
 NOT_KUBERNETES = "is YAML, but import reads YAML only for ConfigMaps and Secrets; convert it to flat JSON"

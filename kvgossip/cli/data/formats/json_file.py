@@ -27,7 +27,7 @@ from kvgossip.cli.data.formats.parsed import (
     notice,
     place_of,
 )
-from kvgossip.cli.terminal.plural import counted
+from kvgossip.cli.terminal.humanize import counted
 
 _OPERATIONS = ("put", "get", "delete", "add", "touch")
 _RECORD_FIELDS = frozenset(ReturnedLine.__struct_encode_fields__)

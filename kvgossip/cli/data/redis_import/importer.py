@@ -19,8 +19,8 @@ from kvgossip.cli.data.redis_import.url import RedisUrl
 from kvgossip.cli.data.redis_import.writer import Writer
 from kvgossip.cli.flags.nodes import TIMEOUT_S, Nodes
 from kvgossip.cli.terminal.exit_code import ExitCode
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import Listing, note
-from kvgossip.cli.terminal.plural import counted
 
 FIRST_RESPONSE_S = 5.0
 """Replaces the default ``--timeout`` until Redis has responded once, so that a wrong address fails soon."""

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from time import monotonic
 
 from kvgossip.cli.data.redis_import.report import Report
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import note
-from kvgossip.cli.terminal.plural import counted
 
 BAR_INTERVAL_S = 0.1
 LINE_INTERVAL_S = 10.0

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
+from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.names import escape_fully
-from kvgossip.cli.terminal.plural import counted
 from kvgossip.model.ids import Kind
 
 EXAMPLES_MAX = 3
