@@ -16,7 +16,7 @@ from kvgossip.model.causality.hlc import Stamp, stamp_at
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
@@ -51,7 +51,7 @@ def key_of(number: int) -> Key:
 
 def entry_of(counter: int, body: bytes) -> bytes:
     """A write of ``WRITER``, encoded; later ones have later stamps."""
-    return encode_entry(KvEntry(Dot(WRITER, counter), Stamp(stamp_at(WALL_MS) + counter), Value(body)))
+    return encode_entry(LwwRegister(Dot(WRITER, counter), Stamp(stamp_at(WALL_MS) + counter), Value(body)))
 
 
 def _random_value(_: int, rng: Random) -> bytes:

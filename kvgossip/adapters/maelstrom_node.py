@@ -11,7 +11,7 @@ from random import Random
 from kvgossip.adapters.workloads import BadRequestError, Body, Json, Put, make_workload
 from kvgossip.config import Tuning
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.node.interface.effects import Commit, Done, Event, Notify, Now, Send
 from kvgossip.node.interface.identity import NodeProfile
@@ -134,7 +134,7 @@ class MaelstromNode:
         return [
             (key, entry.value.body)
             for key, entry, _ in rows
-            if isinstance(entry, KvEntry) and entry.value is not None
+            if isinstance(entry, LwwRegister) and entry.value is not None
         ]
 
     def _answer(self, message: Message, body: Body) -> None:

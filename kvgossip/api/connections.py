@@ -7,7 +7,7 @@ for longest is closed, and a new client is refused only if each was in use a mom
 import asyncio
 from operator import attrgetter
 
-from kvgossip.api.fast_path import ShortPath
+from kvgossip.api.fast_path import FastPath
 from kvgossip.api.http.keep_alive import closing_time_s
 from kvgossip.api.http_server import connection
 from kvgossip.api.http_server.connection import Connection
@@ -34,7 +34,7 @@ class Connections:
         self.handle = Router(service).handle
         self.heads = Heads()
         self.closes_after_s = closing_time_s(node.settings.tuning.connection_idle_ms)
-        self.short_path = ShortPath(service, self.heads, closes_after_s=self.closes_after_s)
+        self.short_path = FastPath(service, self.heads, closes_after_s=self.closes_after_s)
         self.is_ending = False
         self.watches_max = watches_max()
         self.opened: set[Connection] = set()

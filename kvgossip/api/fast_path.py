@@ -26,7 +26,7 @@ from time import monotonic
 from typing import TypeVar
 
 from kvgossip.api.cached_gets import CachedGets
-from kvgossip.api.http.allowed_hosts import OwnNames
+from kvgossip.api.http.allowed_hosts import AllowedHosts
 from kvgossip.api.http.errors import problem_of
 from kvgossip.api.http.finalize import end_request
 from kvgossip.api.http.head import PlainHead
@@ -67,7 +67,7 @@ T = TypeVar("T")
 _log = logging.getLogger("kvgossip.api")
 
 
-class ShortPath:
+class FastPath:
     """The short path of one node, for all its connections."""
 
     def __init__(self, service: Service, heads: Heads, *, closes_after_s: float) -> None:
@@ -75,7 +75,7 @@ class ShortPath:
         self._node = service.node
         self._connection = keep_alive_lines(closes_after_s)
         """The lines of an answer that say whether the connection stays open."""
-        self._names = OwnNames(service.node)
+        self._names = AllowedHosts(service.node)
         self._anybody = Caller(service.node)
         """The caller of all requests without a session, unless the node has accounts or TLS."""
         self._cached = CachedGets(service.node, heads, self._find_caller)

@@ -7,7 +7,7 @@ become problem documents here.
 from typing import NoReturn
 
 from kvgossip.api.access import ACT_DETAILS, REFUSALS, authenticate, permit_of
-from kvgossip.api.http.allowed_hosts import OwnNames
+from kvgossip.api.http.allowed_hosts import AllowedHosts
 from kvgossip.api.http.cors import READING, answer_preflight, check_name, check_page
 from kvgossip.api.http.errors import drop_tracebacks, problem_of
 from kvgossip.api.http.finalize import end_request
@@ -34,7 +34,7 @@ class Router:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._node = service.node
-        self._names = OwnNames(service.node)
+        self._names = AllowedHosts(service.node)
 
     async def handle(self, request: Request) -> Response:
         path, _, query = request.raw_path.partition("?")

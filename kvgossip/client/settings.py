@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, Access, find_token
 from kvgossip.client.nodes.node_url import parse_urls
 
@@ -14,7 +14,7 @@ TIMEOUT_S = 10.0
 
 def find_nodes(
     url: str | Iterable[str] | None, token: str | None, ca_file: str | os.PathLike[str] | None
-) -> tuple[Turn, Access]:
+) -> tuple[NodeOrder, Access]:
     """Raises ``SettingError``."""
     authority = ca_file or _variable("KVGOSSIP_CA_FILE")
     if token is None:
@@ -26,7 +26,7 @@ def find_nodes(
     access = Access(ca_file=Path(authority).expanduser() if authority else None, token=token)
     text = _variable("KVGOSSIP_URL") or DEFAULT_URL if url is None else url
     urls = parse_urls(text if isinstance(text, str) else ",".join(text), access.scheme)
-    return Turn(urls), access
+    return NodeOrder(urls), access
 
 
 def _variable(name: str) -> str:

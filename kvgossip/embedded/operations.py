@@ -9,7 +9,16 @@ from kvgossip.client.entry import Entry, Written
 from kvgossip.client.http.operation import HistoryAction, Operation
 from kvgossip.embedded import history
 from kvgossip.embedded.results import entry_of, error_of, name_in, siblings_of
-from kvgossip.model.ids import COLLECTIONS, Key, Kind, make_element, make_key, make_whole, name_of, whole_of
+from kvgossip.model.ids import (
+    COLLECTIONS,
+    Key,
+    Kind,
+    collection_of,
+    make_collection_key,
+    make_element,
+    make_key,
+    name_of,
+)
 from kvgossip.model.tokens.causal_context import decode_context, encode_context
 from kvgossip.node.interface import results
 from kvgossip.node.read_path.view import View
@@ -87,7 +96,7 @@ async def _run_on_range(caller: Caller, operation: Operation) -> Any:
     if is_names:
         scan = ranges.scan_names(caller, kind, _bytes(operation.key))
     elif kind in COLLECTIONS:
-        scan = ranges.scan_elements(caller, make_whole(kind, _bytes(operation.key)))
+        scan = ranges.scan_elements(caller, make_collection_key(kind, _bytes(operation.key)))
     else:
         scan = ranges.scan_keys(caller, kind, _bytes(operation.key))
     if action == "count":
@@ -100,7 +109,7 @@ async def _run_on_range(caller: Caller, operation: Operation) -> Any:
         return done.deleted
 
     def describe(view: View) -> Any:
-        name = name_of(whole_of(view.key)).decode() if is_names else name_in(view)
+        name = name_of(collection_of(view.key)).decode() if is_names else name_in(view)
         if action == "names":
             return name
         found = siblings_of(caller.node.secret, view) if kind is Kind.MV else entry_of(name, view)
@@ -114,7 +123,7 @@ def _key_of(operation: Operation) -> Key:
     kind, name = Kind[operation.kind.upper()], _bytes(operation.key)
     if kind not in COLLECTIONS:
         return make_key(kind, name)
-    whole = make_whole(kind, name)
+    whole = make_collection_key(kind, name)
     return whole if operation.element is None else make_element(whole, operation.element.encode())
 
 

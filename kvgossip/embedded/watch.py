@@ -8,7 +8,7 @@ from time import monotonic
 from kvgossip.client.following.subscription import Event
 from kvgossip.client.http.async_pool import AsyncAsker
 from kvgossip.client.http.headers import Headers
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.http.request import Reply, Request
 from kvgossip.client.nodes.credentials import Access
 from kvgossip.client.nodes.node_url import NodeUrl
@@ -35,7 +35,7 @@ class DirectWatches(AsyncAsker):
     """Takes the place of the connections, which only watches still use."""
 
     def __init__(self, node: Node) -> None:
-        super().__init__(Turn([_THIS_NODE]), timeout_s=TIMEOUT_S, access=Access())
+        super().__init__(NodeOrder([_THIS_NODE]), timeout_s=TIMEOUT_S, access=Access())
         self._caller = Caller(node)
 
     async def ask(self, request: Request) -> Reply:

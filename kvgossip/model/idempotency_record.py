@@ -37,7 +37,7 @@ class Answer(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Receipt:
+class IdempotencyRecord:
     """An ``add`` of ``amount``, and its answer."""
 
     amount: int
@@ -49,9 +49,9 @@ class Receipt:
     expires_ms: int
 
     @staticmethod
-    def of(amount: int, answer: Answer) -> "Receipt":
+    def of(amount: int, answer: Answer) -> "IdempotencyRecord":
         number = answer.number or 0
-        return Receipt(
+        return IdempotencyRecord(
             amount, number, answer.dot, answer.stamp, answer.etag, answer.created, answer.expires_ms
         )
 
@@ -61,10 +61,10 @@ class Receipt:
         return packed
 
     @staticmethod
-    def decode(data: bytes) -> "Receipt":
+    def decode(data: bytes) -> "IdempotencyRecord":
         amount, number, writer, counter, stamp, etag, created, expires_ms = msgpack.unpackb(data)
         dot = Dot(ReplicaId(writer), counter)
-        return Receipt(amount, number, dot, Stamp(stamp), etag, created, expires_ms)
+        return IdempotencyRecord(amount, number, dot, Stamp(stamp), etag, created, expires_ms)
 
 
 def receipt_key(name: str, key: Key) -> Key:

@@ -79,7 +79,7 @@ def make_key(kind: Kind, name: bytes) -> Key:
     return Key(_KIND_BYTES[kind] + name)
 
 
-def make_whole(kind: Kind, name: bytes) -> Key:
+def make_collection_key(kind: Kind, name: bytes) -> Key:
     """The key of a set or map as a whole. Raises as ``make_key`` does, and for a name with a zero byte."""
     if _BORDER in name:
         raise KeyNameError("the name of a set or map must not contain a zero byte")
@@ -109,7 +109,7 @@ def is_whole(key: Key) -> bool:
     return _FIRST_COLLECTION <= key[0] <= _LAST_COLLECTION and _BORDER not in key
 
 
-def whole_of(element: Key) -> Key:
+def collection_of(element: Key) -> Key:
     """The key of the set or map that an element is in."""
     return Key(element[: element.index(_BORDER)])
 

@@ -62,18 +62,18 @@ class MemberState(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class MemberClaim:
     """A claim about a member: its state, and the start and incarnation that this is about."""
 
     generation: Generation
     incarnation: int = 0
     state: MemberState = MemberState.ALIVE
 
-    def merge(self, other: "Standing") -> "Standing":
+    def merge(self, other: "MemberClaim") -> "MemberClaim":
         """The later claim; ``self`` if ``other`` is no news."""
         return other if other.outranks(self) else self
 
-    def outranks(self, other: "Standing") -> bool:
+    def outranks(self, other: "MemberClaim") -> bool:
         return self._rank() > other._rank()
 
     @property
@@ -81,18 +81,18 @@ class Standing:
         """True if others still send to the member. A suspect is present until it is down."""
         return self.state <= MemberState.SUSPECT
 
-    def worsened(self, state: MemberState) -> "Standing":
+    def worsened(self, state: MemberState) -> "MemberClaim":
         """The claim that the same incarnation is in ``state``."""
         return replace(self, state=state)
 
-    def refuted(self) -> "Standing":
+    def refuted(self) -> "MemberClaim":
         """The claim by which the member itself refutes this one: alive, in the next incarnation.
 
         Raises ``EncodingError`` if there is no next incarnation.
         """
         if self.incarnation >= INCARNATION_MAX:
             raise EncodingError(f"incarnation {self.incarnation} cannot be refuted")
-        return Standing(self.generation, self.incarnation + 1)
+        return MemberClaim(self.generation, self.incarnation + 1)
 
     def check(self) -> None:
         """Raise ``EncodingError`` unless every field is within its bounds. Used for claims from peers."""
@@ -222,5 +222,5 @@ class MemberRow:
     """What a node keeps of a member on its disk. ``since_wall_ms``: since when it is gone, or 0."""
 
     member: Member
-    standing: Standing
+    standing: MemberClaim
     since_wall_ms: int

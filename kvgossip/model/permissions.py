@@ -30,14 +30,14 @@ _KEYED = (Act.READ, Act.WRITE)
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Right:
+class Permission:
     """One right. ``prefix`` is empty unless ``act`` is about keys."""
 
     act: Act
     prefix: str = ""
 
     @staticmethod
-    def parse(line: str) -> "Right":
+    def parse(line: str) -> "Permission":
         """A prefix with a space at an end or a line break is written as JSON. Raises ``RightError``."""
         word, _, rest = line.strip().partition(" ")
         try:
@@ -60,7 +60,7 @@ class Right:
                     f"{line.strip()!r} has a prefix that starts with a quotation mark but is not a valid"
                     " JSON string"
                 ) from None
-        return Right(act, prefix)
+        return Permission(act, prefix)
 
     def __str__(self) -> str:
         prefix = self.prefix
@@ -79,12 +79,12 @@ def _shortest(prefixes: Iterable[str]) -> tuple[bytes, ...]:
     return tuple(kept)
 
 
-class Rights:
+class Permissions:
     """All rights of one account."""
 
     __slots__ = ("_lines", "may_observe", "may_operate", "readable", "writable")
 
-    def __init__(self, rights: Iterable[Right]) -> None:
+    def __init__(self, rights: Iterable[Permission]) -> None:
         self._lines = tuple(sorted(set(rights)))
         acts = {right.act for right in self._lines}
         self.may_operate = Act.OPERATE in acts
@@ -94,10 +94,10 @@ class Rights:
         self.readable = _shortest(right.prefix for right in self._lines if right.act in _KEYED)
         """The prefixes of the keys that may be read, in the same form. ``(b"",)`` means all keys."""
 
-    def __iter__(self) -> Iterator[Right]:
+    def __iter__(self) -> Iterator[Permission]:
         return iter(self._lines)
 
-    def allows(self, needed: Right) -> bool:
+    def allows(self, needed: Permission) -> bool:
         """True if every act of ``needed`` is allowed; for a prefix: that on every key that starts with it."""
         match needed.act:
             case Act.READ:
@@ -117,5 +117,5 @@ class Rights:
         return name.startswith(self.writable)
 
 
-EVERYTHING = Rights((Right(Act.WRITE), Right(Act.OPERATE)))
+EVERYTHING = Permissions((Permission(Act.WRITE), Permission(Act.OPERATE)))
 """What everybody may do on a node without accounts."""

@@ -9,33 +9,33 @@ from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 
 OVERTAKEN_MAX = 256
 """A key that is written without a break would collect them for ever. So the latest ones are kept."""
 
 
-class Trail(NamedTuple):
+class SupersededDots(NamedTuple):
     """The writes that a version holds, and those that it overtook."""
 
     dots: tuple[Dot, ...]
     stamp: Stamp
-    cover: Cover | None
+    cover: VersionVector | None
     """None for a plain ``kv`` entry."""
     overtaken: tuple[Dot, ...]
 
-    def includes(self, other: "Trail") -> bool:
+    def includes(self, other: "SupersededDots") -> bool:
         """True if this version has the effect of ``other``, which is no later one."""
         if self.cover is not None:
             return all(map(self.cover.covers, other.dots))
         is_touch = len(self.dots) > 1 and self.dots[:1] == other.dots[:1]
         return other.cover is None and (self.stamp > other.stamp or is_touch)
 
-    def after(self, earlier: "Trail") -> "Trail":
+    def after(self, earlier: "SupersededDots") -> "SupersededDots":
         """This version, which took the place of ``earlier``.
 
         It may lack that one's effect: a node that has lost a row writes without knowing it.
@@ -43,22 +43,24 @@ class Trail(NamedTuple):
         dots, stamp, cover, overtaken = self
         if not self.includes(earlier):
             return self
-        return Trail(dots, stamp, cover, (*earlier.overtaken, *earlier.dots, *overtaken)[-OVERTAKEN_MAX:])
+        return SupersededDots(
+            dots, stamp, cover, (*earlier.overtaken, *earlier.dots, *overtaken)[-OVERTAKEN_MAX:]
+        )
 
 
-NO_TRAIL = Trail((), STAMP_ZERO, None, ())
+NO_TRAIL = SupersededDots((), STAMP_ZERO, None, ())
 
 
-def trail_of(entry: Entry, overtaken: tuple[Dot, ...] = ()) -> Trail:
-    if isinstance(entry, KvEntry):
+def trail_of(entry: Entry, overtaken: tuple[Dot, ...] = ()) -> SupersededDots:
+    if isinstance(entry, LwwRegister):
         dots = (entry.dot,) if entry.touch is None else entry.dots()
-        return Trail(dots, entry.stamp, None, overtaken)
+        return SupersededDots(dots, entry.stamp, None, overtaken)
     dots = entry.dots()
-    if isinstance(entry, MvEntry):
-        return Trail(dots, entry.stamp, entry.cover, overtaken)
+    if isinstance(entry, MvRegister):
+        return SupersededDots(dots, entry.stamp, entry.cover, overtaken)
     # Whoever adds builds on all that its node holds of the key, its own earlier writes included.
-    cover = Cover.up_to(dots)
-    plain = entry.plain if isinstance(entry, CountedEntry) else None
-    return Trail(
-        dots, entry.stamp, cover.join(plain.cover) if isinstance(plain, MvEntry) else cover, overtaken
+    cover = VersionVector.up_to(dots)
+    plain = entry.plain if isinstance(entry, CounterEntry) else None
+    return SupersededDots(
+        dots, entry.stamp, cover.join(plain.cover) if isinstance(plain, MvRegister) else cover, overtaken
     )

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from kvgossip.errors import CommitRefusedError, CorruptRowError, StoreError, StoreFullError
 from kvgossip.model.causality.hlc import LOGIC_BITS
 from kvgossip.model.ids import Address
-from kvgossip.node.components import Machines
+from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Arrived, Done, Now, Replicated, Visible, Way
 from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Result
-from kvgossip.node.write_path.group_commit import Staged
+from kvgossip.node.write_path.group_commit import PendingBatch
 from kvgossip.node.write_path.merge_job import FetchOrigin, GiveOrigin, MergeJob, RumorOrigin
 from kvgossip.node.write_path.writer_id import META_WRITER
 from kvgossip.store.interface import Batch
@@ -25,7 +25,7 @@ RESTAGE_MS = 1_000
 class Commits:
     """Passes on what the disk says of a batch."""
 
-    def __init__(self, machines: Machines) -> None:
+    def __init__(self, machines: Components) -> None:
         self._machines = machines
         self._staging = machines.staging
         self._merging = machines.merging
@@ -36,7 +36,7 @@ class Commits:
         self._restage_ms: int | None = None
         """When to write the records again that were lost with a commit that failed."""
 
-    def finish(self, batch: Batch, now: Now) -> Staged:
+    def finish(self, batch: Batch, now: Now) -> PendingBatch:
         """The batch is durable. Returns what it held."""
         staged = self._staging.finish_commit(batch)
         self._report_lags(staged, now)
@@ -50,7 +50,7 @@ class Commits:
         self._machines.roster.handle_committed(staged)
         return staged
 
-    def answer(self, staged: Staged, now_ms: int) -> None:
+    def answer(self, staged: PendingBatch, now_ms: int) -> None:
         """What ``staged`` held is durable: answer whoever waits for it."""
         for ticket, result in staged.results:
             self._journal.add(Done(ticket, result))
@@ -96,7 +96,7 @@ class Commits:
             is_known = all(self._staging.find_meta(name) == data for name, data in records.items())
             assert is_known, "after a restart this node would take itself for another one"
 
-    def _report_lags(self, staged: Staged, now: Now) -> None:
+    def _report_lags(self, staged: PendingBatch, now: Now) -> None:
         """How long ago the entries that came from peers were written."""
         wall_ms = self._machines.clock.wall_ms(now)
         written = [
@@ -105,7 +105,7 @@ class Commits:
         if written:
             self._journal.notify(Replicated(tuple([wall_ms - at if at < wall_ms else 0 for at in written])))
 
-    def _report_arrivals(self, staged: Staged) -> None:
+    def _report_arrivals(self, staged: PendingBatch) -> None:
         """Which entries were news, and who brought them."""
         own = tuple(key for key, row in staged.rows.items() if row.becomes_hot and row.source is None)
         if own:
@@ -115,7 +115,7 @@ class Commits:
             if job.news:
                 self._journal.notify(Arrived(tuple(key for key, _ in job.news), way, job.sender))
 
-    def _end_job(self, job: MergeJob, staged: Staged, now_ms: int) -> None:
+    def _end_job(self, job: MergeJob, staged: PendingBatch, now_ms: int) -> None:
         """What a message brought is durable."""
         if isinstance(job.origin, RumorOrigin):
             self._journal.count("entries_by_rumor", job.news_count)

@@ -14,7 +14,7 @@ from operator import call
 from typing import Protocol
 
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.write_path.group_commit import Staged
+from kvgossip.node.write_path.group_commit import PendingBatch
 
 
 class Machine(Protocol):
@@ -38,13 +38,13 @@ class Role:
     react: Callable[[Now], None] | None = None
     """React to what other machines have found. Without ``has_work`` it is called after every input but
     those of a write that is taken or spread."""
-    handle_committed: Callable[[Staged], None] | None = None
+    handle_committed: Callable[[PendingBatch], None] | None = None
     """A batch is durable, and this is what it held."""
     stage: Callable[[], None] | None = None
     """Write the records of the machine again, which may be lost with a commit that failed."""
 
 
-class Roster:
+class ComponentRegistry:
     """All machines of a node, each with its role."""
 
     def __init__(self, roles: Sequence[Role]) -> None:
@@ -101,7 +101,7 @@ class Roster:
 
     # -- commits
 
-    def handle_committed(self, staged: Staged) -> None:
+    def handle_committed(self, staged: PendingBatch) -> None:
         """``staged`` is durable."""
         for role in self._roles:
             if role.handle_committed is not None:

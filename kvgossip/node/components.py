@@ -12,40 +12,40 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.clocks.cluster_time import AgreedTime
 from kvgossip.node.clocks.wall_clock import WallClock
-from kvgossip.node.component_registry import Role, Roster
-from kvgossip.node.gc.coordinator import Retirement
-from kvgossip.node.gc.counter_resets import Resets
-from kvgossip.node.gc.horizon_state import Frontiers
-from kvgossip.node.gc.tombstone_collector import META_EXPIRED, Forgetting
+from kvgossip.node.component_registry import ComponentRegistry, Role
+from kvgossip.node.gc.coordinator import GcCoordinator
+from kvgossip.node.gc.counter_resets import CounterResets
+from kvgossip.node.gc.horizon_state import GcHorizonState
+from kvgossip.node.gc.tombstone_collector import META_EXPIRED, TombstoneCollector
 from kvgossip.node.health import VitalSigns
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.history.recorder import Recorder
 from kvgossip.node.history.retention import Cleanup
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.identity import Identity, NodeProfile
 from kvgossip.node.lag.meter import LagMeter
 from kvgossip.node.last_backup import LastBackup
-from kvgossip.node.lifecycle.bootstrap import CatchingUp, Stage
-from kvgossip.node.lifecycle.graceful_leave import Leaving
+from kvgossip.node.lifecycle.bootstrap import Bootstrap, Stage
+from kvgossip.node.lifecycle.graceful_leave import GracefulLeave
 from kvgossip.node.lifecycle.writer_id_check import WriterProof
 from kvgossip.node.membership.full_disks import is_full
-from kvgossip.node.membership.local_member import Myself
+from kvgossip.node.membership.local_member import LocalMember
 from kvgossip.node.membership.peer_registry import Peers
 from kvgossip.node.membership.zone_members import as_zone_member
 from kvgossip.node.peer_events import MemberReactions
 from kvgossip.node.replication.anti_entropy import Exchanges
 from kvgossip.node.replication.convergence_check import ConvergenceChecks
-from kvgossip.node.replication.disseminator import Spreading
-from kvgossip.node.replication.merger import Merging
+from kvgossip.node.replication.disseminator import Disseminator
+from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.replication.write_acks import CopyChecks
-from kvgossip.node.scrubber import Recount
+from kvgossip.node.scrubber import Scrubber
 from kvgossip.node.traffic_stats import Traffic
-from kvgossip.node.watches.registry import Watching
+from kvgossip.node.watches.registry import WatchRegistry
 from kvgossip.node.write_path.admission import Admission
 from kvgossip.node.write_path.committed_rows import Rows
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.writer_id import Writer
 from kvgossip.protocol.aggregation.epochs import Aggregation
 from kvgossip.protocol.chunk_fetcher import Transfers
@@ -57,7 +57,7 @@ from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Carried, Offer
 
 
-class Machines:
+class Components:
     """All machines of one node."""
 
     def __init__(
@@ -75,9 +75,9 @@ class Machines:
         tuning, now_ms = profile.tuning, now.monotonic_ms
         self.profile, self.store = profile, store
         self.outbox = outbox = Outbox()
-        self.journal = journal = Journal()
+        self.journal = journal = EffectQueue()
         self.traffic = Traffic()
-        self.staging = staging = Staging(
+        self.staging = staging = GroupCommit(
             store,
             lambda clock: Writer(
                 store,
@@ -90,11 +90,11 @@ class Machines:
             ),
             tuning=tuning,
         )
-        self.frontiers = frontiers = Frontiers(store, staging, lost_rows=lost_rows)
+        self.frontiers = frontiers = GcHorizonState(store, staging, lost_rows=lost_rows)
         self.admission = admission = Admission(staging, tuning.staged_bytes_max)
         self.rows = rows = Rows(store)
         self.clock = clock = WallClock(store, staging, journal, drift_ms_max=tuning.clock_drift_ms_max)
-        self.me = me = Myself(identity, staging, profile, rng)
+        self.me = me = LocalMember(identity, staging, profile, rng)
         self.peers = peers = Peers(
             me,
             store,
@@ -114,7 +114,7 @@ class Machines:
         across = ZoneSender(
             tuning, outbox, partial(self._load_hot, tuning.inline_bytes_max), partial(self._load_hot, 0)
         )
-        self.spreading = spreading = Spreading(
+        self.spreading = spreading = Disseminator(
             table, rumors, across, outbox, tuning, identity.start_number, limits.is_limited
         )
         self.chunks = ChunkServer(staging.digest_of, outbox)
@@ -128,7 +128,7 @@ class Machines:
         self.has_met = has_met
         expired = store.get_meta(META_EXPIRED)
         expired_ms = 0 if expired is None else int.from_bytes(expired, "big")
-        resets = Resets(staging)
+        resets = CounterResets(staging)
         self.policy_table = policy_table = PolicyTable(store, staging, journal)
         self.cleanup = Cleanup(
             store,
@@ -149,7 +149,7 @@ class Machines:
             node=profile.name,
             request_cleanup=self.cleanup.request,
         )
-        self.forgetting = forgetting = Forgetting(
+        self.forgetting = forgetting = TombstoneCollector(
             store,
             staging,
             frontiers,
@@ -170,7 +170,7 @@ class Machines:
             expired_ms=expired_ms,
             now_ms=now_ms,
         )
-        self.merging = merging = Merging(
+        self.merging = merging = Merger(
             staging,
             frontiers,
             transfers,
@@ -201,7 +201,7 @@ class Machines:
             outbox=outbox,
             now_ms=now_ms,
         )
-        self.catching_up = catching_up = CatchingUp(
+        self.catching_up = catching_up = Bootstrap(
             store,
             staging,
             journal,
@@ -223,7 +223,7 @@ class Machines:
             now_ms=now_ms,
         )
         self.last_backup = LastBackup(store, staging)
-        self.watching = Watching(
+        self.watching = WatchRegistry(
             store,
             staging,
             frontiers,
@@ -233,7 +233,7 @@ class Machines:
             may_reset=lambda: profile.serves_incomplete or not catching_up.is_incomplete,
             tuning=tuning,
         )
-        self.retirement = Retirement(
+        self.retirement = GcCoordinator(
             table,
             frontiers,
             staging,
@@ -246,7 +246,7 @@ class Machines:
             tuning=tuning,
             now_ms=now_ms,
         )
-        self.recount = recount = Recount(store, staging, admission, journal, tuning, now_ms)
+        self.recount = recount = Scrubber(store, staging, admission, journal, tuning, now_ms)
         self.vitals = vitals = VitalSigns(
             table,
             store,
@@ -283,7 +283,7 @@ class Machines:
             rng=rng,
             start_number=identity.start_number,
         )
-        self.leaving = Leaving(
+        self.leaving = GracefulLeave(
             peers,
             staging,
             spreading=spreading,
@@ -314,7 +314,7 @@ class Machines:
         equal_ms = self.exchanges.schedule.equal_ms
         return None if equal_ms is None else now.monotonic_ms - equal_ms
 
-    def _make_roster(self) -> Roster:
+    def _make_roster(self) -> ComponentRegistry:
         """Each machine with all that it is called for, in the order in which they react."""
         staging, admission, frontiers, clock = self.staging, self.admission, self.frontiers, self.clock
         peers, reactions, proof = self.peers, self.reactions, self.proof
@@ -324,7 +324,7 @@ class Machines:
         aggregation, recount, copies, checks = self.aggregation, self.recount, self.copies, self.checks
         schedule, catching_up, leaving = exchanges.schedule, self.catching_up, self.leaving
         last_backup, policy_table, cleanup = self.last_backup, self.policy_table, self.cleanup
-        return Roster(
+        return ComponentRegistry(
             (
                 Role(staging, stage=staging.stage_writer),
                 Role(admission, handle_committed=lambda _: admission.handle_committed()),

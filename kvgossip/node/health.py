@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 
 from kvgossip.model.member import NUMBER_MAX, Load
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.lifecycle.bootstrap import CatchingUp
-from kvgossip.node.scrubber import Recount
+from kvgossip.node.lifecycle.bootstrap import Bootstrap
+from kvgossip.node.scrubber import Scrubber
 from kvgossip.node.write_path.admission import Admission
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.clock_skew import ClockOffsets
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
@@ -43,12 +43,12 @@ class VitalSigns:
         self,
         table: MemberTable,
         store: Store,
-        staging: Staging,
+        staging: GroupCommit,
         *,
         admission: Admission,
         offsets: ClockOffsets,
-        recount: Recount,
-        catching_up: CatchingUp,
+        recount: Scrubber,
+        catching_up: Bootstrap,
         read_staleness: Callable[[Now], int | None],
     ) -> None:
         self._table = table

@@ -6,7 +6,7 @@ that cannot be read.
 
 from kvgossip.errors import CorruptRowError, RemoteError
 from kvgossip.model.ids import Address
-from kvgossip.node.components import Machines
+from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.merge_job import RumorOrigin
 from kvgossip.wire import codec
@@ -18,7 +18,7 @@ _SPREADING = (m.RumorPush, m.RumorAnswer)
 class Dispatch:
     """Knows which machine takes which message, and when none does."""
 
-    def __init__(self, machines: Machines) -> None:
+    def __init__(self, machines: Components) -> None:
         self._machines = machines
         self._reactions = machines.reactions
         self._peers = machines.peers

@@ -1,13 +1,13 @@
 """When the last good backup was taken from this node. The directory keeps it over restarts."""
 
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import Store
 
 META_LAST_BACKUP = "last-backup"
 
 
 class LastBackup:
-    def __init__(self, store: Store, staging: Staging) -> None:
+    def __init__(self, store: Store, staging: GroupCommit) -> None:
         self._staging = staging
         kept = store.get_meta(META_LAST_BACKUP)
         self.taken_ms = None if kept is None else int.from_bytes(kept, "big")

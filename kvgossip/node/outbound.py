@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from kvgossip.config import CHUNK_BYTES, STAMP_MS_MAX
-from kvgossip.node.components import Machines
+from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Lane, Now, Send
 from kvgossip.node.membership.full_disks import is_full, without_values
 from kvgossip.node.membership.peer_registry import MEMBER_TABLE_MESSAGES, WITH_RECORDS
@@ -19,7 +19,7 @@ _ABOUT_MEMBERS = (m.Hello, *MEMBER_TABLE_MESSAGES)
 class Sending:
     """Drains the outbox. What must not leave yet is held by ``Peers``."""
 
-    def __init__(self, machines: Machines) -> None:
+    def __init__(self, machines: Components) -> None:
         self._outbox = machines.outbox
         self._peers = machines.peers
         self._traffic = machines.traffic

@@ -6,17 +6,17 @@ for the log, follows here and nowhere else.
 
 from kvgossip.model.ids import Address, format_id
 from kvgossip.model.member import Member
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.lifecycle.bootstrap import CatchingUp
+from kvgossip.node.lifecycle.bootstrap import Bootstrap
 from kvgossip.node.lifecycle.writer_id_check import WriterProof
-from kvgossip.node.membership.local_member import Myself
+from kvgossip.node.membership.local_member import LocalMember
 from kvgossip.node.membership.peer_registry import Peers
 from kvgossip.node.membership.zone_members import read_zone_map
 from kvgossip.node.replication.anti_entropy import Exchanges
-from kvgossip.node.replication.disseminator import Spreading
+from kvgossip.node.replication.disseminator import Disseminator
 from kvgossip.node.write_path.admission import Admission
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX, addresses
 from kvgossip.wire.messages import Hello
 
@@ -30,15 +30,15 @@ class MemberReactions:
     def __init__(
         self,
         peers: Peers,
-        me: Myself,
-        staging: Staging,
+        me: LocalMember,
+        staging: GroupCommit,
         *,
         admission: Admission,
         proof: WriterProof,
-        spreading: Spreading,
+        spreading: Disseminator,
         exchanges: Exchanges,
-        catching_up: CatchingUp,
-        journal: Journal,
+        catching_up: Bootstrap,
+        journal: EffectQueue,
     ) -> None:
         self._peers = peers
         self._table = peers.membership.table

@@ -2,7 +2,7 @@
 
 Inputs are plain calls with the time; effects are values, taken by ``take_effects``. The replica owns the
 machines (``node/components.py``). A message goes to the machine that it concerns (``node/inbound.py``).
-Entries are merged through ``Staging``, and whoever waits for them gets an answer once they are durable
+Entries are merged through ``GroupCommit``, and whoever waits for them gets an answer once they are durable
 (``node/commit_handler.py``). After an input the machines react to each other (``node/component_registry.py``).
 
 The rule that makes the others simple: nothing leaves before it is durable. Whatever is sent is read from
@@ -21,16 +21,16 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.digest import format_digest
-from kvgossip.model.gc.horizon import Frontier
+from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.history.policy import Policies
 from kvgossip.model.ids import Address, Key, ReplicaId, StartNumber
 from kvgossip.model.tokens.checkpoints import Checkpoints
 from kvgossip.model.tokens.session_token import Session
-from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.commit_handler import Commits
 from kvgossip.node.component_registry import Machine
-from kvgossip.node.components import Machines
-from kvgossip.node.gc.coordinator import RetirementStatus
+from kvgossip.node.components import Components
+from kvgossip.node.gc.coordinator import GcStatus
 from kvgossip.node.health import Vitals
 from kvgossip.node.inbound import Dispatch
 from kvgossip.node.interface.effects import Commit, Done, Effect, Now
@@ -80,7 +80,7 @@ class Replica:
         self._next_ticket = 1
         self._refresh_ms = 0
         """``refresh`` does nothing before this."""
-        self._machines = machines = Machines(
+        self._machines = machines = Components(
             profile,
             next_identity(store, rng, start_number),
             store=store,
@@ -194,7 +194,13 @@ class Replica:
         return ticket
 
     def watch(
-        self, target: Target, on_news: Callable[[], None], *, seen: Seen | None, anew: str = "", now: Now
+        self,
+        target: Target,
+        on_news: Callable[[], None],
+        *,
+        seen: WatchToken | None,
+        anew: str = "",
+        now: Now,
     ) -> Watch:
         """Follow some keys: call ``take`` of the watch, and again after ``on_news``. Hand it back to
         ``end_watch``.
@@ -206,7 +212,7 @@ class Replica:
         self._roster.note_input(self._machines.watching)
         return watch
 
-    def seen_now(self, target: Target, now: Now) -> Seen:
+    def seen_now(self, target: Target, now: Now) -> WatchToken:
         """What a client has seen that wants to be shown only what changes from now on."""
         return self._machines.watching.seen_now(target, now)
 
@@ -445,7 +451,7 @@ class Replica:
         return self._staging.committed_clock
 
     @property
-    def frontier(self) -> Frontier:
+    def frontier(self) -> GcHorizon:
         """What this node may forget."""
         return self._machines.frontiers.effective
 
@@ -490,7 +496,7 @@ class Replica:
         """An upper bound of the writes of ``owed`` that a leave would still have to hand over."""
         return self._machines.leaving.count_backlog(owed)
 
-    def retirement(self) -> RetirementStatus:
+    def retirement(self) -> GcStatus:
         """What waits to be forgotten for good, and why."""
         return self._machines.retirement.status()
 

@@ -18,18 +18,18 @@ from operator import attrgetter
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import OF_CLIENTS, Key
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.status import Census
 from kvgossip.node.write_path.admission import Admission
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import HASH_MAX, Store
-from kvgossip.store.merkle_tree import Mend, hash_range
+from kvgossip.store.merkle_tree import LeafCorrection, hash_range
 
 STEP_ROWS = 256
 STEP_LEAVES = 64
@@ -47,15 +47,15 @@ class Difference:
     row_delta: int
 
 
-class Recount:
+class Scrubber:
     """One walk after another, in steps."""
 
     def __init__(
         self,
         store: Store,
-        staging: Staging,
+        staging: GroupCommit,
         admission: Admission,
-        journal: Journal,
+        journal: EffectQueue,
         tuning: Tuning,
         now_ms: int,
     ) -> None:
@@ -139,7 +139,7 @@ class Recount:
             row_delta = end - start - kept.row_count
             if (sum_delta or row_delta) and last < read_until:
                 self.difference_count += 1
-                self._staging.stage_mend(Mend(last, sum_delta, row_delta))
+                self._staging.stage_mend(LeafCorrection(last, sum_delta, row_delta))
                 differences.append(Difference(f"{first:016x}-{last:016x}", row_delta))
         return differences
 
@@ -161,9 +161,9 @@ class Recount:
 
 
 def _with(census: Census, key: Key, entry: Entry) -> Census:
-    if isinstance(entry, EndRow) or key[0] not in OF_CLIENTS:
+    if isinstance(entry, CollectionExpiry) or key[0] not in OF_CLIENTS:
         return census  # no key of a client
-    if isinstance(entry, MvEntry):
+    if isinstance(entry, MvRegister):
         value_count = sum(sibling.value is not None for sibling in entry.siblings)
     else:
         value_count = int(not entry.is_tombstone)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from kvgossip.config import HISTORY_SINCE
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.ids import Kind
-from kvgossip.node.components import Machines
+from kvgossip.node.components import Components
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Outcome, Refused
 from kvgossip.node.write_path.group_commit import Ahead
@@ -16,7 +16,7 @@ _LAST_OLD_KIND = int(Kind.MV)
 """Release 0.2.0 knows no later one."""
 
 
-def stage_changes(machines: Machines, changes: Sequence[Change], ahead: Ahead, now: Now) -> list[Outcome]:
+def stage_changes(machines: Components, changes: Sequence[Change], ahead: Ahead, now: Now) -> list[Outcome]:
     """Stage changes in order, each for itself. ``now`` has the corrected wall time."""
     staging, recorded = machines.staging, machines.policy_table.policies.prefixes
     seed, lack_of_room = staging.seed, machines.admission.refusal_of_values()
@@ -39,7 +39,10 @@ def stage_changes(machines: Machines, changes: Sequence[Change], ahead: Ahead, n
 
 
 def _stage_other(
-    machines: Machines, change: Add | Touch | Drop | SetPolicy | Purge, lack_of_room: Refused | None, now: Now
+    machines: Components,
+    change: Add | Touch | Drop | SetPolicy | Purge,
+    lack_of_room: Refused | None,
+    now: Now,
 ) -> Outcome:
     if isinstance(change, SetPolicy) and not change.keep_ms:
         return machines.policy_table.stage_change(change, now)

@@ -77,7 +77,7 @@ class _Round:
     """The question of the second half; empty in the first."""
 
 
-class FrontierRounds:
+class GcAgreement:
     """Both sides of the agreement. At most one round of this node's own is under way."""
 
     def __init__(

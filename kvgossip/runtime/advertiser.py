@@ -12,7 +12,7 @@ from typing import NamedTuple
 from kvgossip.model.ids import Address
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.replica import Replica
-from kvgossip.runtime.addresses.address_discovery import Whereabouts, address_towards
+from kvgossip.runtime.addresses.address_discovery import AddressDiscovery, address_towards
 from kvgossip.runtime.addresses.address_from_seeds import OwnAddress, place_by_seeds
 from kvgossip.runtime.addresses.endpoint import Endpoint, EndpointError, is_only_here
 from kvgossip.runtime.addresses.interfaces import is_own_address
@@ -74,7 +74,7 @@ class Advertising:
         self._replica = replica
         self._engine = engine
         self._log = log
-        self._whereabouts: Whereabouts | None = None
+        self._whereabouts: AddressDiscovery | None = None
         self._found_at: Endpoint | None = None
         self._is_shared = False
         self._told: set[Address] = set()
@@ -87,7 +87,7 @@ class Advertising:
         self._address = advertised.peer
         if advertised.reason:
             host = Endpoint.parse(advertised.peer).host
-            self._whereabouts = Whereabouts(host, transport.name_question.ask, self._move_host)
+            self._whereabouts = AddressDiscovery(host, transport.name_question.ask, self._move_host)
             self._log.write(Event("advertised", {"peer": advertised.peer, "reason": advertised.reason}))
 
     def handle_connected(self, to: Address) -> None:

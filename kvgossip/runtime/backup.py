@@ -14,7 +14,7 @@ import kvgossip
 from kvgossip.config import Tuning
 from kvgossip.model.encoding.members import encode_member
 from kvgossip.model.ids import Key, format_id
-from kvgossip.model.member import MemberRow, MemberState, Standing
+from kvgossip.model.member import MemberClaim, MemberRow, MemberState
 from kvgossip.node.clocks.wall_clock import META_CORRECTION
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.identity import META_GENERATION, META_REPLICA
@@ -74,7 +74,7 @@ class Backup:
             partial_because=partial_because,
         )
         me = replica.members(now)[0]
-        standing = Standing(me.member.generation, me.incarnation, MemberState.ALIVE)
+        standing = MemberClaim(me.member.generation, me.incarnation, MemberState.ALIVE)
         self._me = encode_member(MemberRow(me.member, standing, 0))
 
     @property

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 
 from kvgossip.errors import KvGossipError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.results import Outcome, Outcomes, Refusal, Refused, Result
@@ -29,7 +29,7 @@ class ClientWrites:
         self,
         key: Key,
         value: Value,
-        context: Cover | None = None,
+        context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
     ) -> Result:
         """Store ``value``: ``Written`` once it is durable, or ``Refused``. Raises ``CorruptRowError``."""
@@ -40,7 +40,7 @@ class ClientWrites:
         key: Key,
         value: Value,
         reply: Reply,
-        context: Cover | None = None,
+        context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
         account: str = "",
     ) -> None:
@@ -52,7 +52,7 @@ class ClientWrites:
             self._engine.put(key, value, context, condition, reply, account)
 
     async def delete(
-        self, key: Key, context: Cover | None = None, condition: Condition = NO_CONDITION
+        self, key: Key, context: VersionVector | None = None, condition: Condition = NO_CONDITION
     ) -> Result:
         """Delete ``key``: ``Written`` once that is durable, or ``Refused``. Raises ``CorruptRowError``."""
         return await replied(lambda reply: self.begin_delete(key, reply, context, condition))
@@ -61,7 +61,7 @@ class ClientWrites:
         self,
         key: Key,
         reply: Reply,
-        context: Cover | None = None,
+        context: VersionVector | None = None,
         condition: Condition = NO_CONDITION,
     ) -> None:
         """``delete`` for callers that are not coroutines: ``reply`` is called once, now or later."""

@@ -19,10 +19,10 @@ from typing import ParamSpec
 
 from kvgossip.errors import KvGossipError, StoreError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key, ReplicaId
-from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import (
     Arrived,
@@ -197,14 +197,14 @@ class Engine:
         self,
         key: Key,
         value: Value,
-        context: Cover | None,
+        context: VersionVector | None,
         condition: Condition,
         reply: Reply,
         account: str = "",
     ) -> None:
         self._gather(_new(Write, (key, value, context, condition, account)), None, reply, len(value.body))
 
-    def delete(self, key: Key, context: Cover | None, condition: Condition, reply: Reply) -> None:
+    def delete(self, key: Key, context: VersionVector | None, condition: Condition, reply: Reply) -> None:
         self._gather(Write(key, None, context, condition), None, reply, 0)
 
     def write(self, writes: Sequence[Change], reply: Reply) -> None:
@@ -242,7 +242,9 @@ class Engine:
         else:
             look()
 
-    def watch(self, target: Target, on_news: Callable[[], None], *, seen: Seen | None, anew: str) -> Watch:
+    def watch(
+        self, target: Target, on_news: Callable[[], None], *, seen: WatchToken | None, anew: str
+    ) -> Watch:
         """Follow some keys, as ``Replica.watch`` says."""
         watch = self._replica.watch(target, on_news, seen=seen, anew=anew, now=read_now())
         self._want_pump()

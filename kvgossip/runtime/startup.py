@@ -22,7 +22,7 @@ from kvgossip.runtime.telemetry.log import Log
 from kvgossip.runtime.telemetry.trace import ReadableTrace
 from kvgossip.runtime.transport.websocket import bind
 from kvgossip.security.auth.accounts_file import AccountsError
-from kvgossip.security.auth.authenticator import Guard, ReportEvent
+from kvgossip.security.auth.authenticator import Authenticator, ReportEvent
 from kvgossip.security.tls.certificate import CertificateError, CertificateFiles
 from kvgossip.security.tls.contexts import PortTls, RenewableTls
 from kvgossip.security.tls.self_signed import make_certificate
@@ -39,10 +39,10 @@ def listen_for_peers(settings: Settings) -> socket.socket:
         raise SettingsError(f"peer-listen {place} cannot be used: {why_not_bound(error)}") from None
 
 
-def open_guard(settings: Settings, report: ReportEvent) -> Guard | None:
+def open_guard(settings: Settings, report: ReportEvent) -> Authenticator | None:
     """None if everybody may do everything. Raises ``SettingsError``."""
     try:
-        return None if settings.accounts is None else Guard(settings.accounts, report)
+        return None if settings.accounts is None else Authenticator(settings.accounts, report)
     except AccountsError as error:
         raise SettingsError(str(error)) from None
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from math import inf
 from time import monotonic
 
-from kvgossip.runtime.time_slices import Turns
+from kvgossip.runtime.time_slices import TimeSlices
 
 STALLED_S = 2.0
 WAIT_S_MAX = 10.0
@@ -47,7 +47,7 @@ class StreamBudget:
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.held_bytes = 0
-        self.turns = Turns()
+        self.turns = TimeSlices()
         self._holds: dict[Hold, None] = {}
         self._holders: Counter[int] = Counter()
         """How many holds have each buffer, by its identity."""

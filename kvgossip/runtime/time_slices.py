@@ -2,7 +2,7 @@
 
 One write wakes every watcher of its key. The event loop would run all of them before it polls its sockets
 again, so a thousand watchers would stall it for a thousand times the cost of one. Each of them therefore
-calls ``Turns.take`` before a step. Once the steps of a loop iteration have used ``SLICE_S``, the others wait
+calls ``TimeSlices.take`` before a step. Once the steps of a loop iteration have used ``SLICE_S``, the others wait
 for later iterations in the order of their arrival.
 """
 
@@ -15,7 +15,7 @@ WOKEN_MAX = 32
 """How many waiters one iteration wakes. Those that find the slice used up go back to the front."""
 
 
-class Turns:
+class TimeSlices:
     """The shared time slice of one event loop."""
 
     def __init__(self) -> None:

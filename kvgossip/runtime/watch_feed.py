@@ -12,7 +12,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 
-from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.watches.cursor import CATCH_UP_MS_MAX, LACKING, Step, Target, Watch
 from kvgossip.runtime.clock import read_now
 from kvgossip.runtime.engine import Engine
@@ -29,7 +29,7 @@ class Follower:
     """One client. Hand it back to ``KeyFeed.unfollow``."""
 
     def __init__(
-        self, engine: Engine, target: Target, seen: Seen | None, anew: str, token: int, since_s: float
+        self, engine: Engine, target: Target, seen: WatchToken | None, anew: str, token: int, since_s: float
     ) -> None:
         self.ended: EndReason | None = None
         """Set once nothing more is shown."""
@@ -72,7 +72,7 @@ class Follower:
                     self._engine.refresh()
         return None
 
-    def mark(self) -> Seen | None:
+    def mark(self) -> WatchToken | None:
         """What a client that was shown everything has seen by now; None if there is more to show."""
         return self.watch.mark()
 
@@ -103,7 +103,7 @@ class KeyFeed:
     def count(self) -> int:
         return len(self._followers)
 
-    def follow(self, target: Target, *, seen: Seen | None, anew: str, token: str = "") -> Follower:
+    def follow(self, target: Target, *, seen: WatchToken | None, anew: str, token: str = "") -> Follower:
         """``seen``: what the client has been shown before, by ``token``; ``anew``: why that is of no use."""
         assert self._engine is not None, "the node was not started"
         now_s = asyncio.get_running_loop().time()

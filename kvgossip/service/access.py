@@ -6,12 +6,12 @@ have lost one of them are told so. A node without accounts gives everybody ``UNR
 
 from collections.abc import Callable, Collection, Sequence
 
-from kvgossip.model.ids import Key, Kind, is_element, whole_of
-from kvgossip.model.permissions import EVERYTHING, Act, Right
+from kvgossip.model.ids import Key, Kind, collection_of, is_element
+from kvgossip.model.permissions import EVERYTHING, Act, Permission
 from kvgossip.node.write_path.operations import Change, Purge, SetPolicy, Write
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.account import Account
-from kvgossip.security.auth.authenticator import Guard, UnknownClientError
+from kvgossip.security.auth.authenticator import Authenticator, UnknownClientError
 from kvgossip.service.errors import OperationError, Reason
 
 OF_KEYS = (Act.READ, Act.WRITE)
@@ -32,8 +32,8 @@ class Permit:
         self.is_limited = account is not None
         self.rights = EVERYTHING if account is None else account.rights
         self._end: Callable[[], None] | None = None
-        self._used: Sequence[Right] = ()
-        self._lost: Right | None = None
+        self._used: Sequence[Permission] = ()
+        self._lost: Permission | None = None
 
     @property
     def account_name(self) -> str:
@@ -43,7 +43,7 @@ class Permit:
     def demand(self, acts: Collection[Act], name: bytes = b"") -> None:
         """Use these permissions, for the key ``name`` or all keys that start with it."""
         if self.is_limited:
-            self._used = [Right(act, name.decode() if act in OF_KEYS else "") for act in acts]
+            self._used = [Permission(act, name.decode() if act in OF_KEYS else "") for act in acts]
             for right in self._used:
                 if not self.rights.allows(right):
                     raise _missing(right)
@@ -56,9 +56,9 @@ class Permit:
             if prefix or not self.rights.writable:  # otherwise the error is that the prefix is missing
                 self.demand(acts, prefix)
             return
-        self._used = [Right(Act.READ, one.decode()) for one in self.readable(prefix)]
+        self._used = [Permission(Act.READ, one.decode()) for one in self.readable(prefix)]
         if not self._used:
-            raise _missing(Right(Act.READ, prefix.decode()))
+            raise _missing(Permission(Act.READ, prefix.decode()))
 
     def use_keys(self) -> None:
         """Use all permissions on keys that the account has. ``demand_key`` then checks each key."""
@@ -67,9 +67,9 @@ class Permit:
 
     def demand_key(self, act: Act, key: Key) -> None:
         """Check one key or element."""
-        name = (whole_of(key) if key[0] > Kind.MV and is_element(key) else key)[1:]
+        name = (collection_of(key) if key[0] > Kind.MV and is_element(key) else key)[1:]
         if not (self.rights.may_write(name) if act is Act.WRITE else self.rights.may_read(name)):
-            raise _missing(Right(act, name.decode()))
+            raise _missing(Permission(act, name.decode()))
 
     def authorize(self, changes: Sequence[Change]) -> Sequence[Change]:
         """Check changes, and return them with the account's name on each write, for the history."""
@@ -103,7 +103,7 @@ class Permit:
         if self._lost is not None:
             raise _missing(self._lost)
 
-    def review(self, guard: Guard) -> OperationError | None:
+    def review(self, guard: Authenticator) -> OperationError | None:
         """End the request if it has lost a permission. Returns what ``check`` raises from then on."""
         assert self._account is not None
         for right in self._used:
@@ -167,6 +167,6 @@ class Access:
                 on_revoked(permit, error)
 
 
-def _missing(right: Right) -> OperationError:
+def _missing(right: Permission) -> OperationError:
     """The detail is the line that an operator would add to the account."""
     return OperationError(Reason.MISSING_RIGHT, str(right))

@@ -1,7 +1,7 @@
 """Which reads may be answered from the cache (``runtime/read_cache.py``), and the checks that a hit needs."""
 
-from kvgossip.model.crdt.counter import CountedEntry
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.counter import CounterEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Kind
 from kvgossip.node.read_path.view import View
 from kvgossip.runtime.node import Node
@@ -18,11 +18,11 @@ def is_cacheable(node: Node, view: View) -> bool:
     entry, value = view.entry, view.value
     if view.key[0] != Kind.KV or not node.is_ready or node.replica.clock_correction_ms:
         return False
-    if isinstance(entry, CountedEntry):
+    if isinstance(entry, CounterEntry):
         if entry.end is not None and entry.end.at_ms and not all(part.is_dead for part in entry.parts):
             return False
         entry = entry.plain
-    has_ttl = isinstance(entry, KvEntry) and entry.value is not None and entry.value.expires_ms
+    has_ttl = isinstance(entry, LwwRegister) and entry.value is not None and entry.value.expires_ms
     if has_ttl and not (value is not None and value.expires_ms):
         return False
     return value is None or len(value.body) <= VALUE_BYTES_MAX

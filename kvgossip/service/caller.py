@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.tokens.session_token import Session, encode_session
-from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.watches.cursor import Target
 from kvgossip.runtime.node import Node
 from kvgossip.service.access import UNRESTRICTED, Permit
@@ -115,7 +115,7 @@ class Caller:
     async def _wait_for_session(self, resumed: SessionToken, wait_s: float) -> None:
         node, shown, loop = self.node, resumed.session.shown, asyncio.get_running_loop()
         until_s, refresh_s = loop.time() + wait_s, loop.time() + REFRESH_S
-        follower = node.key_feed.follow(_NO_KEYS, seen=Seen(_NO_KEYS.scope, shown, 0), anew="")
+        follower = node.key_feed.follow(_NO_KEYS, seen=WatchToken(_NO_KEYS.scope, shown, 0), anew="")
         try:
             while not resumed.is_held(node.replica) and (left_s := until_s - loop.time()) > 0:
                 await follower.next(min(left_s, SESSION_POLL_S))

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kvgossip.model.ids import COLLECTIONS, Key, Kind, is_element, name_of, whole_of
+from kvgossip.model.ids import COLLECTIONS, Key, Kind, collection_of, is_element, name_of
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan, upper_bound
 from kvgossip.node.read_path.view import RowSource
 from kvgossip.service.caller import Caller
@@ -93,7 +93,7 @@ class _KindScan:
 
 
 def _name_in(key: Key) -> bytes:
-    return name_of(whole_of(key) if is_element(key) else key)
+    return name_of(collection_of(key) if is_element(key) else key)
 
 
 def _bound(kind: Kind, name: bytes, *, is_after: bool) -> Key:

@@ -10,7 +10,7 @@ from functools import partial
 
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.errors import KvGossipError
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind
 from kvgossip.model.permissions import Act
@@ -68,7 +68,7 @@ def begin_put(
     caller: Caller,
     key: Key,
     value: Value,
-    context: Cover | None,
+    context: VersionVector | None,
     condition: Condition,
     reply: Callable[[Outcome], None],
 ) -> None:

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Generic, TypeVar
 
-from kvgossip.model.ids import Key, is_element, whole_of
+from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.results import Unneeded, Written
 from kvgossip.node.read_path.view import View
 from kvgossip.node.write_path.operations import Change
@@ -146,7 +146,7 @@ class Pipeline(Generic[R]):
     def _must_wait(self, read: _Slot[R]) -> bool:
         """True while an earlier write of the key is in flight, or of the TTL of its collection."""
         key = read.key
-        return key in self._writing or (is_element(key) and whole_of(key) in self._writing)
+        return key in self._writing or (is_element(key) and collection_of(key) in self._writing)
 
     def _read(self, slots: list[_Slot[R]]) -> int:
         """Finish as many reads as there is room for, and return how many."""

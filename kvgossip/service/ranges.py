@@ -11,7 +11,16 @@ from typing import TypeVar
 from kvgossip.config import KEY_BYTES_MAX
 from kvgossip.errors import KvGossipError
 from kvgossip.model.crdt.counter import number_of
-from kvgossip.model.ids import Key, Kind, elements_of, is_element, kind_of, make_element, name_of, whole_of
+from kvgossip.model.ids import (
+    Key,
+    Kind,
+    collection_of,
+    elements_of,
+    is_element,
+    kind_of,
+    make_element,
+    name_of,
+)
 from kvgossip.model.permissions import Act
 from kvgossip.node.interface.results import Written
 from kvgossip.node.read_path.range_delete import RangeDelete
@@ -161,7 +170,7 @@ async def delete_range(caller: Caller, scan: Scan) -> RangeDelete:
         done = f"the request failed after deleting {deletion.deleted} of the keys"
         raise partly_applied(error, f"{done}; repeat it to delete the rest") from None
     finally:
-        name = name_of(whole_of(scan.prefix) if is_collection else scan.prefix).decode()[:KEY_BYTES_MAX]
+        name = name_of(collection_of(scan.prefix) if is_collection else scan.prefix).decode()[:KEY_BYTES_MAX]
         details = {"kind": kind_of(scan.prefix).name.lower(), "name" if is_collection else "prefix": name}
         event, account = (
             "collection-deleted" if is_collection else "prefix-deleted",

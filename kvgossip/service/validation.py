@@ -3,7 +3,7 @@
 import re
 
 from kvgossip.config import CONTENT_TYPE_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.idempotency_record import receipt_key
 from kvgossip.model.ids import Key, Kind, is_whole
@@ -28,7 +28,7 @@ def put(
     body: bytes,
     content_type: str = "",
     expires_ms: int = 0,
-    context: Cover | None = None,
+    context: VersionVector | None = None,
     condition: Condition = NO_CONDITION,
 ) -> Write:
     """Store a value under a key or in a field, or add a member to a set."""

@@ -8,7 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.expiry import EndRow
+from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.ids import Key, Kind, elements_of, is_element
 from kvgossip.model.permissions import Act
 from kvgossip.model.tokens.watch_token import decode_token, encode_token
@@ -144,7 +144,7 @@ class Watcher:
         view = view_of(key, entry, version, wall_ms, end)
         if is_renewal:
             return Event("renew", token, view)
-        if isinstance(entry, EndRow):
+        if isinstance(entry, CollectionExpiry):
             end = entry.end
             if 0 < end.at_ms <= wall_ms:
                 return Event("expire", token, view, end.cut(wall_ms))

@@ -21,7 +21,7 @@ from random import Random
 from kvgossip.config import RumorDirection, RumorTargets, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
@@ -31,7 +31,7 @@ from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 
 KEY: Key = make_key(Kind.KV, b"rumor")
-ENTRY = KvEntry(Dot(ReplicaId(1 << 63), 1), stamp_at(1_700_000_000_000), Value(b"an update"))
+ENTRY = LwwRegister(Dot(ReplicaId(1 << 63), 1), stamp_at(1_700_000_000_000), Value(b"an update"))
 VERSION = 1
 CYCLE_MS = 10
 CYCLES_MAX = 10_000

@@ -168,18 +168,18 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "cover-forgets-a-dot-with-its-value",
         "model/crdt/mv_register.py",
-        "merged = MvEntry(self.cover.join(other.cover), tuple(kept))",
-        "merged = MvEntry(Cover.up_to(sibling.dot for sibling in kept), tuple(kept))",
+        "merged = MvRegister(self.cover.join(other.cover), tuple(kept))",
+        "merged = MvRegister(VersionVector.up_to(sibling.dot for sibling in kept), tuple(kept))",
         "NoUnseenLoss",
     ),
     Mutant(
         "clock-not-rolled-back-with-a-refused-batch",
         "node/write_path/group_commit.py",
-        """        self._gathering = Staged(self.committed_clock)
+        """        self._gathering = PendingBatch(self.committed_clock)
         self.stamps.go_back()
         self.writer.go_back(self.committed_clock)
 """,
-        """        self._gathering = Staged(self.clock)
+        """        self._gathering = PendingBatch(self.clock)
         self.stamps.go_back()
         self.writer.go_back(self.clock)
 """,
@@ -189,7 +189,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "context-ignored",
         "node/write_path/register_writes.py",
         "entry, seen = write_mv(held, context, written)",
-        "entry, seen = write_mv(held, Cover(), written)",
+        "entry, seen = write_mv(held, VersionVector(), written)",
         "WritesSupersede",
     ),
     Mutant(

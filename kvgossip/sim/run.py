@@ -18,10 +18,10 @@ from random import Random
 from kvgossip.config import Tuning
 from kvgossip.model.causality.hlc import stamp_ms
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.status import Checked
 from kvgossip.sim.checkers.acked_writes_survive import AckedWritesSurvive
@@ -46,16 +46,16 @@ from kvgossip.sim.checkers.write_acks import CopiesAreReal
 from kvgossip.sim.checkers.writes_cross_once import WritesCrossOnce
 from kvgossip.sim.checkers.writes_supersede import WritesSupersede
 from kvgossip.sim.checkers.wrong_clocks_are_corrected import WrongClocksAreCorrected
-from kvgossip.sim.clients.counter_clients import Accountants
+from kvgossip.sim.clients.counter_clients import CounterClients
 from kvgossip.sim.clients.hub_writes import HubConnectsBranches
-from kvgossip.sim.clients.idle_key_clients import Archivists
-from kvgossip.sim.clients.session_clients import Visitors
+from kvgossip.sim.clients.idle_key_clients import IdleKeyClients
+from kvgossip.sim.clients.session_clients import SessionClients
 from kvgossip.sim.clients.steady_writes import write_steadily
 from kvgossip.sim.clients.watch_clients import Watchers
 from kvgossip.sim.clients.workload import Workload, draw_habits, make_keys
 from kvgossip.sim.faults.bursts import RUN_US, WORK_US, draw_storms
 from kvgossip.sim.faults.operator import Operator
-from kvgossip.sim.faults.partial_heal import Siege
+from kvgossip.sim.faults.partial_heal import PartialHeal
 from kvgossip.sim.faults.plan import (
     FaultPlan,
     Window,
@@ -65,7 +65,7 @@ from kvgossip.sim.faults.plan import (
     draw_memory_fault,
     draw_windows,
 )
-from kvgossip.sim.history.client import WALK_INTERVAL_MS, Historian
+from kvgossip.sim.history.client import WALK_INTERVAL_MS, HistoryWorkload
 from kvgossip.sim.world.checker import Checker, Violation
 from kvgossip.sim.world.clock import EPOCH_MS, SimClock
 from kvgossip.sim.world.cluster import Cluster
@@ -249,10 +249,10 @@ class Simulation:
             storms=self._storms,
         )
         self._watchers = Watchers(self.cluster, self._secret, self._rng, WATCHER_COUNT)
-        self._accountants = Accountants(self.cluster, self._rng)
-        self._archivists = Archivists(self.cluster, self._rng)
-        self._historian = Historian(self.cluster, self._rng, keys) if case.has_history else None
-        self._visitors = Visitors(
+        self._accountants = CounterClients(self.cluster, self._rng)
+        self._archivists = IdleKeyClients(self.cluster, self._rng)
+        self._historian = HistoryWorkload(self.cluster, self._rng, keys) if case.has_history else None
+        self._visitors = SessionClients(
             self.cluster,
             self._secret,
             self._rng,
@@ -352,7 +352,7 @@ class Simulation:
     def _settle_core(self) -> None:
         """Heal a connected core, which must converge while all other nodes are still away."""
         rng = self._rng("siege")
-        siege = Siege(self.cluster, rng, SEEDS)
+        siege = PartialHeal(self.cluster, rng, SEEDS)
         self._core_count = len(siege.core)
         siege.begin()
         began_us = self._scheduler.now_us
@@ -555,9 +555,9 @@ def _draw_tuning(rng: Random) -> Tuning:
 
 def _is_left_over(entry: Entry, wall_ms: int) -> bool:
     """True if nothing of an entry will be shown again."""
-    if isinstance(entry, EndRow):
+    if isinstance(entry, CollectionExpiry):
         return entry.end.at_ms <= wall_ms
-    return entry.is_tombstone or (isinstance(entry, CountedEntry) and entry.is_gone(wall_ms))
+    return entry.is_tombstone or (isinstance(entry, CounterEntry) and entry.is_gone(wall_ms))
 
 
 def _covers_a_value(operation: Operation) -> bool:
@@ -567,7 +567,7 @@ def _covers_a_value(operation: Operation) -> bool:
 
 
 def _is_covered(before: Register, delete: Operation) -> bool:
-    if isinstance(before, KvEntry):
+    if isinstance(before, LwwRegister):
         return before.value is not None
     covered = delete.context
     if covered is None and delete.written is not None:

@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.gc.deadline import NEVER, TOMBSTONE
 from kvgossip.model.ids import Key
-from kvgossip.store.merkle_tree import Fingerprint, Mend, MerkleTree
+from kvgossip.store.merkle_tree import Fingerprint, LeafCorrection, MerkleTree
 
 HASH_MAX = (1 << 64) - 1
 
@@ -30,7 +30,7 @@ TreePlace = tuple[int, Key]
 """Where a row lies in the tree: the hash of its key, and the key."""
 
 
-class Mark(NamedTuple):
+class RowSummary(NamedTuple):
     """Shows whether another version of an entry is later, without reading the entry.
 
     ``stamp`` is that of a ``kv`` entry, and nearly always decides; it is 0 for an ``mv`` entry. ``due`` is
@@ -83,7 +83,7 @@ class Batch:
     changes: list[RowChange] = field(default_factory=list)
     meta: dict[str, bytes | None] = field(default_factory=dict)
     """Small records by name (identity, node clock, stamp, members); None removes one."""
-    mends: list[Mend] = field(default_factory=list)
+    mends: list[LeafCorrection] = field(default_factory=list)
     """Corrections of the tree alone, where a recount found that it differs from the rows."""
     leaves: dict[int, bytes] = field(default_factory=dict)
     """What ``prepare`` adds: the tree's records to be written with the rows."""
@@ -150,7 +150,7 @@ class Store(Protocol):
         """
         ...
 
-    def get_marks(self, places: Sequence[TreePlace]) -> list[Mark | None]:
+    def get_marks(self, places: Sequence[TreePlace]) -> list[RowSummary | None]:
         """The mark at each of ``places``, None where there is no row. One corrupt row fails all."""
         ...
 

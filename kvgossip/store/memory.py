@@ -14,9 +14,17 @@ from sortedcontainers import SortedDict, SortedSet
 from kvgossip.errors import StoreError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
-from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, due_of
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, gc_deadline_of
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Batch, HashRow, Mark, Row, RowChange, TreePlace, count_new_tombstones
+from kvgossip.store.interface import (
+    Batch,
+    HashRow,
+    Row,
+    RowChange,
+    RowSummary,
+    TreePlace,
+    count_new_tombstones,
+)
 from kvgossip.store.merkle_tree import Fingerprint, MerkleTree
 
 
@@ -109,7 +117,7 @@ class MemoryStore:
     def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
         return [self._rows.get(key) for key in keys]
 
-    def get_marks(self, places: Sequence[TreePlace]) -> list[Mark | None]:
+    def get_marks(self, places: Sequence[TreePlace]) -> list[RowSummary | None]:
         return [self._mark(place) if place in self._digests else None for place in places]
 
     def scan(
@@ -240,7 +248,9 @@ class MemoryStore:
         assert self._dues == {(due, key) for key, due in self._due_of.items()}
         assert self.tombstone_count == sum(due >= TOMBSTONE for due in self._due_of.values())
         for key, due in self._due_of.items():
-            assert due == due_of(decode_entry(key, self._rows[key])), f"{key!r} is due at another time"
+            assert due == gc_deadline_of(decode_entry(key, self._rows[key])), (
+                f"{key!r} is due at another time"
+            )
         for (hash_, key), digest in self._digests.items():
             assert hash_ == key_hash(self.digest_seed, key)
             assert digest == entry_digest(self.digest_seed, key, self._rows[key])
@@ -279,9 +289,11 @@ class MemoryStore:
             self._dues.add((change.due, key))
             self._due_of[key] = change.due
 
-    def _mark(self, place: TreePlace) -> Mark:
+    def _mark(self, place: TreePlace) -> RowSummary:
         key = place[1]
-        return Mark(self._digests[place], peek_stamp(key, self._rows[key]), self._due_of.get(key, NEVER))
+        return RowSummary(
+            self._digests[place], peek_stamp(key, self._rows[key]), self._due_of.get(key, NEVER)
+        )
 
     def _read_digests(self, first: int, last: int) -> Iterator[tuple[int, int]]:
         digests = self._digests

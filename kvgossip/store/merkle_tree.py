@@ -62,7 +62,7 @@ class PlacedChange(Protocol):
     def old_digest(self) -> int | None: ...
 
 
-class Mend(NamedTuple):
+class LeafCorrection(NamedTuple):
     """What a recount found to be missing in a leaf, to be added to its sum and its row count.
 
     ``hash`` is the last one of the leaf. If the leaf is split before it is corrected, the error stays in the
@@ -186,7 +186,9 @@ class MerkleTree:
         """The store will probably have this many rows soon. Changes no fingerprint."""
         self._expected_count = row_count
 
-    def prepare(self, changes: Sequence[PlacedChange], mends: Sequence[Mend] = ()) -> dict[int, bytes]:
+    def prepare(
+        self, changes: Sequence[PlacedChange], mends: Sequence[LeafCorrection] = ()
+    ) -> dict[int, bytes]:
         """The new records of the tree for ``changes`` and ``mends``. Does not change the tree.
 
         A record with empty bytes is to be removed.
@@ -211,7 +213,10 @@ class MerkleTree:
         return self._records(header.grown(total, row_count, owed_count), shallow, deep)
 
     def publish(
-        self, changes: Iterable[PlacedChange], records: Mapping[int, bytes], mends: Iterable[Mend] = ()
+        self,
+        changes: Iterable[PlacedChange],
+        records: Mapping[int, bytes],
+        mends: Iterable[LeafCorrection] = (),
     ) -> None:
         """Apply the ``records`` that ``prepare(changes, mends)`` returned."""
         header = TreeHeader.decode(records[HEADER])

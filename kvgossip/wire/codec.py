@@ -42,8 +42,8 @@ from kvgossip.model.member import (
     ZONE_CHARS_MAX,
     Load,
     Member,
+    MemberClaim,
     MemberState,
-    Standing,
 )
 from kvgossip.wire import messages as m
 
@@ -333,7 +333,7 @@ def _make_record(*fields: Any) -> m.Record:
     *texts, incarnation, state, entries, staleness_ms, gone_ms = fields
     member = Member(*(*texts, entries, staleness_ms))
     member.check()
-    return m.Record(member, Standing(member.generation, incarnation, state), gone_ms)
+    return m.Record(member, MemberClaim(member.generation, incarnation, state), gone_ms)
 
 
 def _plain_record(record: m.Record) -> tuple[Any, ...]:
@@ -368,7 +368,7 @@ _known = _record(m.Known, _KNOWN_FIELDS)
 _maybe_known = _optional_record(m.Known, _KNOWN_FIELDS)
 _state = _enum(MemberState, "a state of a member")
 _incarnation = _uint(INCARNATION_MAX)
-_standing = _record(Standing, (_u32, _incarnation, _state))
+_standing = _record(MemberClaim, (_u32, _incarnation, _state))
 _digests = _many(_record(m.MemberDigest, (_replica, _u64, _standing)), items_max=MEMBER_ITEMS_MAX)
 _claims = _many(_record(m.Claim, (_replica, _standing, _replica)), items_max=MEMBER_ITEMS_MAX)
 _number = _uint(NUMBER_MAX)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from kvgossip.model.aggregate import Mass
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Generation, Key, ReplicaId, StartNumber
-from kvgossip.model.member import Member, Standing
+from kvgossip.model.member import Member, MemberClaim
 
 
 class Carried(NamedTuple):
@@ -144,7 +144,7 @@ class Claim:
     """A standing without the record. ``by``: the node that suspects the member; 0 in all other states."""
 
     replica: ReplicaId
-    standing: Standing
+    standing: MemberClaim
     by: ReplicaId
 
 
@@ -153,7 +153,7 @@ class Record:
     """A member's record, and its standing as the sender knows it."""
 
     member: Member
-    standing: Standing
+    standing: MemberClaim
     gone_ms: int = 0
     """For how long the member has been down or gone; 0 if it is present, and from releases up to 0.3.0."""
 
@@ -164,7 +164,7 @@ class MemberDigest:
 
     replica: ReplicaId
     version: int
-    standing: Standing
+    standing: MemberClaim
 
 
 @dataclass(frozen=True, slots=True)

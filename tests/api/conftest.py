@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvgossip.api.fast_path import ShortPath
+from kvgossip.api.fast_path import FastPath
 from tests.api.server import Served, memory_node, serving
 
 
@@ -15,7 +15,7 @@ from tests.api.server import Served, memory_node, serving
 def short_or_long(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if request.param == "long":
-            patch.setattr(ShortPath, "begin", lambda *_: False)
+            patch.setattr(FastPath, "begin", lambda *_: False)
         yield
 
 

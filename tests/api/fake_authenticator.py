@@ -9,10 +9,10 @@ from collections.abc import Callable
 from typing import TextIO
 from urllib.parse import quote, unquote
 
-from kvgossip.model.permissions import Right, RightError, Rights
+from kvgossip.model.permissions import Permission, Permissions, RightError
 from kvgossip.runtime.node import Node
 from kvgossip.security.auth.account import Account
-from kvgossip.security.auth.authenticator import Guard, Refusal, UnknownClientError
+from kvgossip.security.auth.authenticator import Authenticator, Refusal, UnknownClientError
 from tests.api.server import Answer, Served, memory_node
 
 SCHEME = "Bearer"
@@ -52,13 +52,13 @@ def ask(
     return served.call(method, target, body, named)
 
 
-class TrustingGuard(Guard):
+class TrustingGuard(Authenticator):
     """Like the real one, it recognises only what it has identified before."""
 
     def __init__(self) -> None:
         self.refused = dict.fromkeys(Refusal, 0)
         self.known: dict[str, Account] = {}
-        self.taken: set[Right] = set()
+        self.taken: set[Permission] = set()
         """Rights that nobody has any more."""
         self._hooks: list[Callable[[], None]] = []
         self._trouble = None
@@ -72,19 +72,19 @@ class TrustingGuard(Guard):
             raise UnknownClientError("say who you are")
         lines = map(unquote, authorization.removeprefix(SCHEME).strip().split(","))
         try:
-            rights = Rights(Right.parse(line) for line in lines if line)
+            rights = Permissions(Permission.parse(line) for line in lines if line)
         except RightError:
             raise UnknownClientError("no account has this") from None
         account = Account("ada", authorization, rights)
         return self.known.setdefault(authorization, account)
 
-    def may(self, account: Account, needed: Right) -> bool:
+    def may(self, account: Account, needed: Permission) -> bool:
         return needed not in self.taken and account.rights.allows(needed)
 
     def on_change(self, hook: Callable[[], None]) -> None:
         self._hooks.append(hook)
 
-    def take(self, right: Right) -> None:
+    def take(self, right: Permission) -> None:
         """Take a right away from everybody."""
         self.taken.add(right)
         self.known.clear()

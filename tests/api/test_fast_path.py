@@ -215,7 +215,7 @@ def test_a_client_that_is_lost_while_its_put_waits_leaves_nothing_behind(disk: D
 # -- the GETs of one turn of the loop
 
 
-class Turn:
+class NodeOrder:
     """Connections without a network. Each asks for a key in the same turn of the loop."""
 
     def __init__(self, node: Node, count: int) -> None:
@@ -256,7 +256,7 @@ def test_gets_of_one_turn_are_read_together(monkeypatch: pytest.MonkeyPatch) -> 
         node = await filled(READ_TOGETHER_MAX + 3)
         monkeypatch.setattr(MemoryStore, "get_many", note)
         try:
-            return await Turn(node, READ_TOGETHER_MAX + 3).ask(GET)
+            return await NodeOrder(node, READ_TOGETHER_MAX + 3).ask(GET)
         finally:
             await node.stop()
 
@@ -285,7 +285,7 @@ def test_a_row_that_cannot_be_read_fails_its_own_get_and_a_client_that_left_none
         monkeypatch.setattr(MemoryStore, "get", get_if_sound)
         monkeypatch.setattr(MemoryStore, "get_many", get_many_if_sound)
         try:
-            return await Turn(node, 4).ask(GET, leaving=[2])
+            return await NodeOrder(node, 4).ask(GET, leaving=[2])
         finally:
             await node.stop()
 
@@ -304,7 +304,7 @@ def test_a_bug_is_500_for_its_own_request_alone_as_on_the_long_path(monkeypatch:
     async def ask(request: bytes, is_short: bool) -> tuple[list[bytes], list[bool], int]:
         node = await filled(3)
         try:
-            turn = Turn(node, 3)
+            turn = NodeOrder(node, 3)
             if not is_short:
                 monkeypatch.setattr(turn.connections.short_path, "begin", lambda *_: False)
             said = await turn.ask(request)
@@ -339,7 +339,7 @@ def test_a_bug_in_reading_fails_no_other_get(monkeypatch: pytest.MonkeyPatch) ->
         monkeypatch.setattr(node.replica, "read", read_unless_planted)
         monkeypatch.setattr(node.replica, "read_many", read_but_one)
         try:
-            return await Turn(node, 3).ask(GET)
+            return await NodeOrder(node, 3).ask(GET)
         finally:
             await node.stop()
 
@@ -352,7 +352,7 @@ def test_an_answer_that_cannot_be_sent_holds_up_no_other(monkeypatch: pytest.Mon
 
     async def ask() -> list[bytes]:
         node = await filled(3)
-        turn = Turn(node, 3)
+        turn = NodeOrder(node, 3)
         monkeypatch.setattr(turn.wires[1], "write", fail)
         try:
             said = await turn.ask(GET)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.api import access
-from kvgossip.model.permissions import Right
+from kvgossip.model.permissions import Permission
 from kvgossip.security.auth import authenticator as guard
 from tests.api.fake_authenticator import TrustingGuard, ask, header_of, trusting_node
 from tests.api.server import TIMEOUT_S, Served, memory_node, read_to_end, serving
@@ -46,7 +46,7 @@ def take(served: Served, line: str) -> None:
     """Take a right away from everybody."""
     trusting = served.node.guard
     assert isinstance(trusting, TrustingGuard)
-    served.api._listener.get_loop().call_soon_threadsafe(trusting.take, Right.parse(line))
+    served.api._listener.get_loop().call_soon_threadsafe(trusting.take, Permission.parse(line))
 
 
 def fill(served: Served) -> None:

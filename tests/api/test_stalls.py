@@ -9,7 +9,7 @@ from kvgossip.api.batches import line_parser as batch_line
 from kvgossip.api.http_server.chunked_body import _ends
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Key
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from tests.api.server import Served, memory_node, serving
 
 LARGE = b"x" * (1 << 20)
@@ -19,13 +19,13 @@ LARGE = b"x" * (1 << 20)
 def read_together(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """How many rows each call for staging has read."""
     counts: list[int] = []
-    read_ahead = Staging.read_ahead
+    read_ahead = GroupCommit.read_ahead
 
-    def counting(staging: Staging, keys: Sequence[Key]) -> object:
+    def counting(staging: GroupCommit, keys: Sequence[Key]) -> object:
         counts.append(len(keys))
         return read_ahead(staging, keys)
 
-    monkeypatch.setattr(Staging, "read_ahead", counting)
+    monkeypatch.setattr(GroupCommit, "read_ahead", counting)
     return counts
 
 

@@ -8,7 +8,7 @@ from kvgossip.client.errors import NoNode, NotAllowed, NotReached, RequestError
 from kvgossip.client.http.connection_errors import ForeignResponse, TimedOut
 from kvgossip.client.http.failover import CONNECT_S, ask, first_attempt
 from kvgossip.client.http.headers import Headers
-from kvgossip.client.http.node_order import AVOID_S, PIN_S, PINS_MAX, Turn
+from kvgossip.client.http.node_order import AVOID_S, PIN_S, PINS_MAX, NodeOrder
 from kvgossip.client.http.request import QUICK_BYTES_MAX, Reply, Request
 from kvgossip.client.http.session import LOST_TOKENS_MAX, Session
 from kvgossip.client.nodes.node_url import parse_urls
@@ -33,7 +33,7 @@ NOT_READY, UNKNOWN = reply(503, "not-ready"), reply(503, "outcome-unknown")
 
 
 def turn(count=3):
-    return Turn(parse_urls(",".join(f"http://n{number}:1" for number in range(count))))
+    return NodeOrder(parse_urls(",".join(f"http://n{number}:1" for number in range(count))))
 
 
 def go(asking, *outcomes):

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.counter import CountedEntry, Plain
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.counter import CounterEntry, Plain
 from kvgossip.model.crdt.counter_shards import Part, Tally
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End, EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.expiry import CollectionExpiry, End
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import (
     COLLECTIONS,
@@ -23,11 +23,11 @@ from kvgossip.model.ids import (
     Key,
     Kind,
     ReplicaId,
+    make_collection_key,
     make_element,
     make_key,
-    make_whole,
 )
-from kvgossip.model.member import Load, Member, MemberRow, MemberState, Standing
+from kvgossip.model.member import Load, Member, MemberClaim, MemberRow, MemberState
 from tests.hypothesis_inputs import examples
 
 LAWS = settings(max_examples=examples(300), deadline=None, print_blob=True)
@@ -37,8 +37,8 @@ END_ROW = "END_ROW"
 """Stands beside the kinds: the row of a set or map as a whole."""
 KEYS: dict[Kind | str, Key] = {
     **{kind: make_key(kind, b"k") for kind in Kind},
-    **{kind: make_element(make_whole(kind, b"k"), b"e") for kind in COLLECTIONS},
-    END_ROW: make_whole(Kind.SET, b"k"),
+    **{kind: make_element(make_collection_key(kind, b"k"), b"e") for kind in COLLECTIONS},
+    END_ROW: make_collection_key(Kind.SET, b"k"),
 }
 
 replicas = st.integers(1, 3).map(ReplicaId)
@@ -47,11 +47,11 @@ stamps = st.sampled_from([0, 1, 1 << 16, (1 << 16) + 1]).map(Stamp)
 bodies = st.sampled_from([b"", b"a", b"b", b"\x00\xff"])
 values = st.builds(Value, bodies, st.sampled_from(["", "text/plain"]), st.sampled_from([0, 1, 7]))
 maybe_values = st.none() | values
-written_entries = st.builds(KvEntry, dots, stamps, maybe_values, st.none())
+written_entries = st.builds(LwwRegister, dots, stamps, maybe_values, st.none())
 
 
 @st.composite
-def kv_entries(draw: st.DrawFn) -> KvEntry:
+def kv_entries(draw: st.DrawFn) -> LwwRegister:
     """As it was written, or with a touch."""
     entry = draw(written_entries)
     if entry.value is None or not draw(st.booleans()):
@@ -60,19 +60,19 @@ def kv_entries(draw: st.DrawFn) -> KvEntry:
     return entry.without_value() if draw(st.booleans()) else entry
 
 
-vectors = st.lists(dots, max_size=4).map(Cover.up_to)
+vectors = st.lists(dots, max_size=4).map(VersionVector.up_to)
 covers = st.builds(lambda vector, cloud: vector.with_dots(cloud), vectors, st.lists(dots, max_size=3))
 """A vector, and often a cloud above it."""
 
 
 @st.composite
-def mv_entries(draw: st.DrawFn) -> MvEntry:
+def mv_entries(draw: st.DrawFn) -> MvRegister:
     """Any cover, and siblings at any of the dots of its vector."""
     cover = draw(covers)
     covered = [Dot(replica, i) for replica, last in cover.vector for i in range(1, last + 1)]
     held = draw(st.lists(st.sampled_from(covered), unique=True, max_size=4)) if covered else []
     siblings = tuple(Sibling(dot, draw(stamps), draw(maybe_values)) for dot in sorted(held))
-    return MvEntry(cover, siblings)
+    return MvRegister(cover, siblings)
 
 
 ends = st.builds(End, dots, stamps, st.sampled_from([0, 1, 7]), stamps)
@@ -88,8 +88,8 @@ def tallies(draw: st.DrawFn, writers: st.SearchStrategy[ReplicaId]) -> Tally:
     return tuple(parts)
 
 
-def counted_entries(plain: st.SearchStrategy[Plain]) -> st.SearchStrategy[CountedEntry]:
-    drawn = st.builds(CountedEntry, st.none() | plain, tallies(replicas), st.none() | ends)
+def counted_entries(plain: st.SearchStrategy[Plain]) -> st.SearchStrategy[CounterEntry]:
+    drawn = st.builds(CounterEntry, st.none() | plain, tallies(replicas), st.none() | ends)
     return drawn.filter(lambda entry: entry.parts or entry.end is not None)
 
 
@@ -102,7 +102,7 @@ ENTRIES: dict[Kind | str, st.SearchStrategy[Entry]] = {
     Kind.RECORD: kv_entries(),
     Kind.POLICY: kv_entries(),
     Kind.PURGE: kv_entries(),
-    END_ROW: st.builds(EndRow, ends),
+    END_ROW: st.builds(CollectionExpiry, ends),
 }
 """A kind without a strategy fails the law suite."""
 
@@ -110,7 +110,7 @@ clocks = st.lists(dots, max_size=10).map(lambda drawn: NodeClock().with_dots(dra
 
 texts = st.sampled_from(["n1", "é", "127.0.0.1:7701", "x" * 60])
 generations = st.integers(1, 3).map(Generation)
-standings = st.builds(Standing, generations, st.integers(0, 2), st.sampled_from(MemberState))
+standings = st.builds(MemberClaim, generations, st.integers(0, 2), st.sampled_from(MemberState))
 members = st.builds(
     Member,
     st.just(ReplicaId(7)),

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Kind, ReplicaId, make_key
 from kvgossip.model.tokens.causal_context import decode_context, encode_context
@@ -32,7 +32,7 @@ def test_a_secret_of_random_bytes_is_no_text(secret: bytes) -> None:
 
 
 def test_a_context_is_valid_on_nodes_whose_file_has_a_mark_or_none() -> None:
-    key, seen = make_key(Kind.MV, b"k"), Cover.up_to([Dot(ReplicaId(1), 2)])
+    key, seen = make_key(Kind.MV, b"k"), VersionVector.up_to([Dot(ReplicaId(1), 2)])
     marked = ClusterSecret.derive("c", SAVED["a mark"])
     for giver, taker in ((marked, CLEAN), (CLEAN, marked)):
         assert decode_context(taker, key, encode_context(giver, key, seen)) == seen

@@ -21,9 +21,9 @@ from kvgossip.model.member import (
     ZONE_CHARS_MAX,
     Load,
     Member,
+    MemberClaim,
     MemberRow,
     MemberState,
-    Standing,
 )
 from tests.model.strategies import LAWS, member_rows, members, mutated, standings
 
@@ -85,7 +85,9 @@ def test_a_member_with_any_trouble_is_unfit() -> None:
 
 @LAWS
 @given(standings, standings, standings)
-def test_merge_of_standings_is_a_join_and_says_what_was_news(a: Standing, b: Standing, c: Standing) -> None:
+def test_merge_of_standings_is_a_join_and_says_what_was_news(
+    a: MemberClaim, b: MemberClaim, c: MemberClaim
+) -> None:
     assert a.merge(b) == b.merge(a)
     assert a.merge(b).merge(c) == a.merge(b.merge(c))
     assert a.merge(replace(a)) is a
@@ -94,7 +96,7 @@ def test_merge_of_standings_is_a_join_and_says_what_was_news(a: Standing, b: Sta
 
 @LAWS
 @given(standings)
-def test_a_refutation_outranks_what_it_refutes_and_is_of_the_same_start(claimed: Standing) -> None:
+def test_a_refutation_outranks_what_it_refutes_and_is_of_the_same_start(claimed: MemberClaim) -> None:
     """Also *down*, *left* and *forgotten*: it is the member itself that speaks."""
     refuted = claimed.refuted()
     assert refuted.outranks(claimed)
@@ -106,37 +108,37 @@ def test_a_refutation_outranks_what_it_refutes_and_is_of_the_same_start(claimed:
 @pytest.mark.parametrize(
     ("old", "new"),
     [
-        (Standing(G2, 5, MemberState.ALIVE), Standing(G2, 5, MemberState.SUSPECT)),
-        (Standing(G2, 5, MemberState.SUSPECT), Standing(G2, 5, MemberState.DOWN)),
-        (Standing(G2, 5, MemberState.DOWN), Standing(G2, 5, MemberState.LEFT)),
-        (Standing(G2, 5, MemberState.LEFT), Standing(G2, 5, MemberState.FORGOTTEN)),
-        (Standing(G2, 5, MemberState.SUSPECT), Standing(G2, 6, MemberState.ALIVE)),
-        (Standing(G2, 5, MemberState.DOWN), Standing(G2, 6, MemberState.ALIVE)),
-        (Standing(G2, 6, MemberState.ALIVE), Standing(G2, 6, MemberState.SUSPECT)),
-        (Standing(G2, 9, MemberState.FORGOTTEN), Standing(Generation(3), 0, MemberState.ALIVE)),
+        (MemberClaim(G2, 5, MemberState.ALIVE), MemberClaim(G2, 5, MemberState.SUSPECT)),
+        (MemberClaim(G2, 5, MemberState.SUSPECT), MemberClaim(G2, 5, MemberState.DOWN)),
+        (MemberClaim(G2, 5, MemberState.DOWN), MemberClaim(G2, 5, MemberState.LEFT)),
+        (MemberClaim(G2, 5, MemberState.LEFT), MemberClaim(G2, 5, MemberState.FORGOTTEN)),
+        (MemberClaim(G2, 5, MemberState.SUSPECT), MemberClaim(G2, 6, MemberState.ALIVE)),
+        (MemberClaim(G2, 5, MemberState.DOWN), MemberClaim(G2, 6, MemberState.ALIVE)),
+        (MemberClaim(G2, 6, MemberState.ALIVE), MemberClaim(G2, 6, MemberState.SUSPECT)),
+        (MemberClaim(G2, 9, MemberState.FORGOTTEN), MemberClaim(Generation(3), 0, MemberState.ALIVE)),
     ],
     ids=str,
 )
-def test_precedence_row_by_row(old: Standing, new: Standing) -> None:
+def test_precedence_row_by_row(old: MemberClaim, new: MemberClaim) -> None:
     """Within an incarnation the worse state wins, then the higher incarnation, then the later start."""
     assert new.outranks(old)
     assert not old.outranks(new)
 
 
 def test_a_suspect_is_present_and_one_that_is_down_or_worse_is_not() -> None:
-    present = [state for state in MemberState if Standing(G2, 0, state).is_present]
+    present = [state for state in MemberState if MemberClaim(G2, 0, state).is_present]
     assert present == [MemberState.ALIVE, MemberState.SUSPECT]
 
 
 def test_the_last_incarnation_cannot_be_refuted_and_none_beyond_it_is_accepted() -> None:
-    Standing(G2, INCARNATION_MAX).check()
+    MemberClaim(G2, INCARNATION_MAX).check()
     with pytest.raises(EncodingError, match="refuted"):
-        Standing(G2, INCARNATION_MAX, MemberState.SUSPECT).refuted()
+        MemberClaim(G2, INCARNATION_MAX, MemberState.SUSPECT).refuted()
     for standing in (
-        Standing(G2, INCARNATION_MAX + 1),
-        Standing(G2, -1),
-        Standing(Generation(0)),
-        Standing(Generation(1 << 32)),
+        MemberClaim(G2, INCARNATION_MAX + 1),
+        MemberClaim(G2, -1),
+        MemberClaim(Generation(0)),
+        MemberClaim(Generation(1 << 32)),
     ):
         with pytest.raises(EncodingError):
             standing.check()
@@ -153,7 +155,7 @@ def test_a_row_survives_its_bytes(row: MemberRow) -> None:
 
 def test_of_what_comes_and_goes_nothing_is_kept() -> None:
     busy = replace(MEMBER, troubles=("disk-full",), load=Load(keys=5), root=8)
-    standing = Standing(G2, 1, MemberState.DOWN)
+    standing = MemberClaim(G2, 1, MemberState.DOWN)
     assert decode_member(encode_member(MemberRow(busy, standing, 9))).member == MEMBER
 
 

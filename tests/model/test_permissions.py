@@ -4,54 +4,54 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvgossip.model.permissions import EVERYTHING, Act, Right, RightError, Rights
+from kvgossip.model.permissions import EVERYTHING, Act, Permission, Permissions, RightError
 
 texts = st.text('a/ "\n\t%é', max_size=4)
-keyed = st.builds(Right, st.sampled_from([Act.READ, Act.WRITE]), texts)
-rights = st.one_of(keyed, st.sampled_from([Right(Act.OBSERVE), Right(Act.OPERATE)]))
+keyed = st.builds(Permission, st.sampled_from([Act.READ, Act.WRITE]), texts)
+rights = st.one_of(keyed, st.sampled_from([Permission(Act.OBSERVE), Permission(Act.OPERATE)]))
 
 
 @given(rights)
 def test_a_line_gives_its_right_back(right):
     line = str(right)
     assert "\n" not in line
-    assert Right.parse(line) == right
+    assert Permission.parse(line) == right
 
 
 @given(st.lists(rights, max_size=4), keyed, texts)
 def test_a_right_to_a_prefix_is_the_right_to_every_key_below_it(held, needed, rest):
-    held = Rights(held)
+    held = Permissions(held)
     if held.allows(needed):
-        assert held.allows(Right(needed.act, needed.prefix + rest))
+        assert held.allows(Permission(needed.act, needed.prefix + rest))
         assert held.may_read((needed.prefix + rest).encode())
 
 
 @given(st.lists(rights, max_size=4), texts)
 def test_whoever_may_write_a_key_may_read_it(held, name):
-    held = Rights(held)
+    held = Permissions(held)
     assert held.may_read(name.encode()) or not held.may_write(name.encode())
 
 
 @given(st.lists(rights, max_size=4), rights)
 def test_a_further_right_takes_none_away(held, further):
-    before, after = Rights(held), Rights([*held, further])
+    before, after = Permissions(held), Permissions([*held, further])
     assert after.allows(further)
     assert all(after.allows(right) for right in before)
 
 
 def test_an_account_without_rights_may_do_nothing():
-    nobody = Rights([])
-    assert not any(nobody.allows(Right(act)) for act in Act)
+    nobody = Permissions([])
+    assert not any(nobody.allows(Permission(act)) for act in Act)
     assert not nobody.may_read(b"flags/a")
 
 
 def test_without_accounts_everything_is_allowed():
-    assert all(EVERYTHING.allows(Right(act)) for act in Act)
+    assert all(EVERYTHING.allows(Permission(act)) for act in Act)
     assert EVERYTHING.readable == (b"",)
 
 
 def test_prefixes_within_others_are_left_out():
-    held = Rights([Right(Act.READ, "b/"), Right(Act.READ, "a/x"), Right(Act.WRITE, "a/")])
+    held = Permissions([Permission(Act.READ, "b/"), Permission(Act.READ, "a/x"), Permission(Act.WRITE, "a/")])
     assert held.readable == (b"a/", b"b/")
     assert held.writable == (b"a/",)
 
@@ -67,4 +67,4 @@ def test_prefixes_within_others_are_left_out():
 )
 def test_what_is_no_right_is_named(line, reason):
     with pytest.raises(RightError, match=reason):
-        Right.parse(line)
+        Permission.parse(line)

@@ -2,9 +2,9 @@
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.superseded_dots import OVERTAKEN_MAX, trail_of
@@ -13,14 +13,14 @@ R1, R2 = ReplicaId(1), ReplicaId(2)
 
 
 def kv(counter, stamp=None, replica=R1):
-    return KvEntry(Dot(replica, counter), Stamp(counter if stamp is None else stamp), Value(b"x"))
+    return LwwRegister(Dot(replica, counter), Stamp(counter if stamp is None else stamp), Value(b"x"))
 
 
 def mv(*counters, seen):
     siblings = tuple(
         Sibling(Dot(R1, counter), Stamp(counter), Value(b"%d" % counter)) for counter in counters
     )
-    return MvEntry(Cover.up_to([Dot(R1, seen)]), siblings)
+    return MvRegister(VersionVector.up_to([Dot(R1, seen)]), siblings)
 
 
 def test_a_chain_of_versions_names_all_that_went_before():

@@ -4,18 +4,18 @@ from collections.abc import Callable
 
 import pytest
 
-from kvgossip.node.component_registry import Role, Roster
+from kvgossip.node.component_registry import ComponentRegistry, Role
 from kvgossip.node.interface.effects import Now
 from tests.node.manual_replica import Hand, kv
 
 
 def machines_of(hand: Hand, method: str) -> list[object]:
-    """All objects below ``Machines`` that have a certain method, also those that only their owner knows."""
+    """All objects below ``Components`` that have a certain method, also those that only their owner knows."""
     found: dict[int, object] = {}
 
     def look(part: object) -> None:
         is_ours = type(part).__module__.startswith(("kvgossip.node", "kvgossip.protocol"))
-        if is_ours and id(part) not in found and not isinstance(part, Roster):
+        if is_ours and id(part) not in found and not isinstance(part, ComponentRegistry):
             found[id(part)] = part
             for kept in getattr(part, "__dict__", {}).values():
                 look(kept)
@@ -59,8 +59,8 @@ def test_every_machine_that_reacts_is_in_the_roster() -> None:
     reactions = [role.react for role in hand.replica._roster._roles]
     reacting = machines_of(hand, "react")
     assert {type(part).__name__ for part in reacting} == {
-        "Forgetting",
-        "Retirement",
+        "TombstoneCollector",
+        "GcCoordinator",
         "MemberReactions",
         "Cleanup",
     }
@@ -95,13 +95,13 @@ class Clockwork:
 
 def test_the_earliest_deadline_counts() -> None:
     early, late, idle = Clockwork(5), Clockwork(9), Clockwork(None)
-    assert Roster([machine.role() for machine in (late, early, idle)]).next_deadline_ms() == 5
-    assert Roster([idle.role()]).next_deadline_ms() is None
+    assert ComponentRegistry([machine.role() for machine in (late, early, idle)]).next_deadline_ms() == 5
+    assert ComponentRegistry([idle.role()]).next_deadline_ms() is None
 
 
 def test_a_machine_is_asked_again_only_after_an_input() -> None:
     one, two = Clockwork(5), Clockwork(9)
-    roster = Roster([one.role(), two.role()])
+    roster = ComponentRegistry([one.role(), two.role()])
     roster.next_deadline_ms()
     one.deadline_ms = 20
     roster.note_input(one)
@@ -116,7 +116,7 @@ def test_a_machine_is_asked_again_only_after_an_input() -> None:
 
 def test_a_deadline_that_moves_unnoticed_is_found() -> None:
     machine = Clockwork(5)
-    roster = Roster([machine.role()])
+    roster = ComponentRegistry([machine.role()])
     roster.next_deadline_ms()
     roster.check_invariants()
     machine.deadline_ms = 3
@@ -126,7 +126,7 @@ def test_a_deadline_that_moves_unnoticed_is_found() -> None:
 
 def test_machines_are_asked_again_when_they_go_on_after_a_failed_commit() -> None:
     paused = Clockwork(None)
-    roster = Roster([paused.role()])
+    roster = ComponentRegistry([paused.role()])
     assert roster.next_deadline_ms() is None
     paused.deadline_ms = 5
     roster.stage()
@@ -135,8 +135,8 @@ def test_machines_are_asked_again_when_they_go_on_after_a_failed_commit() -> Non
 
 def test_only_machines_with_work_react() -> None:
     idle, busy = Clockwork(), Clockwork(has_work=True)
-    assert not Roster([idle.role()]).has_work()
-    roster = Roster([idle.role(), busy.role()])
+    assert not ComponentRegistry([idle.role()]).has_work()
+    roster = ComponentRegistry([idle.role(), busy.role()])
     assert roster.has_work()
     roster.react(Now(1, 1))
     assert (idle.handled, busy.handled) == ([], [Now(1, 1)])

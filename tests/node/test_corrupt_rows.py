@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Event, Notify
 from kvgossip.node.interface.results import Written
 from kvgossip.store.interface import Batch
@@ -45,7 +45,7 @@ def told_corrupt(hand: Hand) -> list[str]:
 
 
 def test_a_read_that_the_disk_refuses_for_now_is_not_called_damage() -> None:
-    journal = Journal()
+    journal = EffectQueue()
     journal.log_corrupt_row(ReadFailedError("too many open files"), peer="n2:1")
     journal.log_corrupt_row(CorruptRowError("a wrong checksum"))
     assert journal.counters == {"reads_failed": 1, "corrupt_rows": 1}
@@ -76,7 +76,7 @@ def test_a_hot_row_that_cannot_be_read_is_told_and_the_timers_go_on() -> None:
 def test_a_later_version_replaces_a_row_that_cannot_be_read_and_an_earlier_one_does_not() -> None:
     store = RottenStore()
     hand, peer = Hand("n1", store=store), Hand("n2")
-    earlier = m.Carried(kv("bad"), encode_entry(KvEntry(Dot(ReplicaId(9), 1), Stamp(1), Value(b"old"))))
+    earlier = m.Carried(kv("bad"), encode_entry(LwwRegister(Dot(ReplicaId(9), 1), Stamp(1), Value(b"old"))))
     peer.advance(5)
     hand.write(kv("bad"), b"1")
     store.rotten = {kv("bad")}

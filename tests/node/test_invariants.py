@@ -9,10 +9,10 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.deadline import TOMBSTONE
-from kvgossip.model.gc.horizon import Frontier
+from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import MemberState
-from kvgossip.node.components import Machines
+from kvgossip.node.components import Components
 from kvgossip.node.gc.tombstone_collector import _Walk
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import Census
@@ -57,15 +57,15 @@ def job(*names: tuple[object, int]) -> list[MergeJob]:
     return [MergeJob(AWAY, RumorOrigin(1), bytearray(1), fetching=dict.fromkeys(names, 0))]  # type: ignore[arg-type]
 
 
-def the_watch(m: Machines) -> Watch:
+def the_watch(m: Components) -> Watch:
     return next(iter(m.watching._watches))
 
 
-def the_member(m: Machines) -> ReplicaId:
+def the_member(m: Components) -> ReplicaId:
     return next(iter(m.peers.membership.table.peers))
 
 
-BROKEN: dict[str, Callable[[Machines], object]] = {
+BROKEN: dict[str, Callable[[Components], object]] = {
     # -- what is written
     "goes by a wrong count": lambda m: put(m.staging._gathering, bytes_count=1),
     "digests of another seed": lambda m: put(m.staging, seed=5),
@@ -79,10 +79,10 @@ BROKEN: dict[str, Callable[[Machines], object]] = {
     ),
     "would take itself for another one": lambda m: m.store._meta.pop("replica"),  # type: ignore[attr-defined]
     # -- what is forgotten
-    "not seen all of": lambda m: put(m.frontiers, effective=Frontier(3, UNSEEN)),
-    "behind an earlier frontier": lambda m: put(m.frontiers, effective=Frontier(3), heard=Frontier(2)),
+    "not seen all of": lambda m: put(m.frontiers, effective=GcHorizon(3, UNSEEN)),
+    "behind an earlier frontier": lambda m: put(m.frontiers, effective=GcHorizon(3), heard=GcHorizon(2)),
     "only a node that is behind": lambda m: put(m.frontiers, _was_judged=True),
-    "that a restart does not know": lambda m: put(m.frontiers, effective=Frontier(3), heard=Frontier(3)),
+    "that a restart does not know": lambda m: put(m.frontiers, effective=GcHorizon(3), heard=GcHorizon(3)),
     "has left its part of the dues": lambda m: m.forgetting._walks.append(_Walk(2, 1)),
     "looks for values and tombstones": lambda m: m.forgetting._walks.append(_Walk(1, TOMBSTONE)),
     "wait for a node that removes nothing": lambda m: put(m.forgetting, _is_resting=True),

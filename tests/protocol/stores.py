@@ -16,13 +16,13 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry, merge_entries
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, encode_clock, encode_entry
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId, make_key
 from kvgossip.protocol.anti_entropy.initiator import Exchange, Phase, Snapshot
-from kvgossip.protocol.anti_entropy.responder import ExchangeAnswers
+from kvgossip.protocol.anti_entropy.responder import ExchangeResponder
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Batch, RowChange
 from kvgossip.store.memory import MemoryStore
@@ -55,7 +55,7 @@ class Side:
         self.clock = NodeClock()
         self.outbox = Outbox()
         self.exchange: Exchange | None = None
-        self.answers = ExchangeAnswers(
+        self.answers = ExchangeResponder(
             store=self.store,
             load=self.load,
             read_clock=self.read_clock,
@@ -81,7 +81,7 @@ class Side:
         for counter, name in enumerate(names, start=first):
             old = self.entry(kv(name))
             stamp = Stamp(1 + max(counter, 0 if old is None else old.stamp))
-            written[kv(name)] = KvEntry(Dot(self.replica, counter), stamp, Value(body))
+            written[kv(name)] = LwwRegister(Dot(self.replica, counter), stamp, Value(body))
         self.hold(written)
 
     def hold(self, entries: dict[Key, Entry]) -> None:

@@ -12,7 +12,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.digest import bytes_digest
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.protocol.gc_agreement import AGAIN_MS, ROUND_MS_MAX, FrontierRounds, Witness
+from kvgossip.protocol.gc_agreement import AGAIN_MS, ROUND_MS_MAX, GcAgreement, Witness
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages as m
 
@@ -29,7 +29,7 @@ class Member:
     outbox: Outbox = field(default_factory=Outbox)
 
     def __post_init__(self) -> None:
-        self.rounds = FrontierRounds(
+        self.rounds = GcAgreement(
             self.outbox,
             lambda: Witness(self.clock, Stamp(self.until), self.members),
             lambda: self.clock,

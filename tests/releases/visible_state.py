@@ -19,7 +19,7 @@ KINDS = ("kv", "mv")
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Seen:
+class WatchToken:
     """A value: of a ``kv`` key the only one, of an ``mv`` key one of its siblings."""
 
     dot: str
@@ -38,7 +38,7 @@ class Row:
     status: int
     etag: str
     is_deleted: bool
-    values: tuple[Seen, ...]
+    values: tuple[WatchToken, ...]
 
     def at(self, now_ms: int) -> "Row":
         """The row without the values that have expired."""
@@ -161,7 +161,7 @@ def siblings(answer: Answer) -> Iterator[tuple[str, bytes]]:
         yield sibling["dot"], b64decode(sibling["value"])
 
 
-def _values(kind: str, answer: Answer) -> Iterator[Seen]:
+def _values(kind: str, answer: Answer) -> Iterator[WatchToken]:
     if kind == "kv":
         headers = answer.headers
         expires_ms = int(headers["kv-expires"]) if "kv-expires" in headers else None
@@ -171,5 +171,5 @@ def _values(kind: str, answer: Answer) -> Iterator[Seen]:
         yield _value(b64decode(one["value"]), one["dot"], one["type"], one.get("expires_ms"))
 
 
-def _value(body: bytes, dot: str, content_type: str, expires_ms: int | None) -> Seen:
-    return Seen(dot, content_type, len(body), sha256(body).hexdigest(), expires_ms)
+def _value(body: bytes, dot: str, content_type: str, expires_ms: int | None) -> WatchToken:
+    return WatchToken(dot, content_type, len(body), sha256(body).hexdigest(), expires_ms)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.model.member import Member, MemberState, Standing
+from kvgossip.model.member import Member, MemberClaim, MemberState
 from kvgossip.node.interface.effects import Event, MemberEvent
 from kvgossip.runtime import member_feed
 from kvgossip.runtime.member_feed import EndReason, MemberEventKind, MemberFeed
@@ -17,7 +17,7 @@ def event(name: str, replica: int = 1) -> MemberEvent:
     member = Member(
         ReplicaId(replica), Generation(1), 1, f"n{replica}", Address(f"h:{replica}"), "h:9", software="1"
     )
-    return MemberEvent(name, {}, member, Standing(Generation(1), 0, MemberState.ALIVE))
+    return MemberEvent(name, {}, member, MemberClaim(Generation(1), 0, MemberState.ALIVE))
 
 
 def feed(logged: list[Event] | None = None) -> MemberFeed:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvgossip.errors import CommitRefusedError, StoreFullError
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.value import Value
 from kvgossip.node.interface.results import Refusal, Refused, Written
 from kvgossip.node.interface.status import Checked
@@ -284,7 +284,7 @@ def test_a_restart_goes_on_with_its_part_of_each_counter(tmp_path: Path) -> None
                 await two.start()
             await two.change([Add(kv("visits"), 1)])
             found = two.read("visits")
-            assert isinstance(found, CountedEntry)
+            assert isinstance(found, CounterEntry)
             assert len(found.parts) == 1
             await two.stop()
 

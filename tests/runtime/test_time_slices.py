@@ -14,7 +14,7 @@ def test_a_crowd_is_spread_over_iterations_and_a_cancelled_one_blocks_nobody(
     monkeypatch.setattr(turns, "monotonic", lambda: len(steps) * turns.SLICE_S / 4)
 
     async def main() -> int:
-        shared = turns.Turns()
+        shared = turns.TimeSlices()
 
         async def step(number: int) -> None:
             await shared.take()

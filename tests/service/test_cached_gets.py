@@ -13,7 +13,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.permissions import Act, Right
+from kvgossip.model.permissions import Act, Permission
 from kvgossip.model.tokens.session_token import Session, encode_session
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.operations import Add, Touch, Write
@@ -98,7 +98,7 @@ async def compare(seed):
             await soon(is_settled)
             offset_ms = rng.choice((0, 0, 0, 2 * 10**6))  # all values expire, and come back
             if guard is not None and rng.random() < 0.2:
-                guard.taken.clear() if guard.taken else guard.take(Right(Act.READ, ""))
+                guard.taken.clear() if guard.taken else guard.take(Permission(Act.READ, ""))
             for request in [draw_request(rng, tokens) for _ in range(4)] * 3:
                 before = node.replica.frontier
                 got, expected = (

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, encode_entry
@@ -27,21 +27,21 @@ def dot(node: int, counter: int) -> Dot:
     return Dot(ReplicaId(node), counter)
 
 
-def kv(where: Dot, stamp: int, body: bytes | None) -> KvEntry:
-    return KvEntry(where, Stamp(stamp), None if body is None else Value(body))
+def kv(where: Dot, stamp: int, body: bytes | None) -> LwwRegister:
+    return LwwRegister(where, Stamp(stamp), None if body is None else Value(body))
 
 
-def mv(seen: Iterable[Dot], *siblings: tuple[Dot, bytes | None]) -> MvEntry:
+def mv(seen: Iterable[Dot], *siblings: tuple[Dot, bytes | None]) -> MvRegister:
     """Siblings have the stamps of their counters."""
-    return MvEntry(
-        Cover.up_to(seen),
+    return MvRegister(
+        VersionVector.up_to(seen),
         tuple(Sibling(d, Stamp(d.counter), None if body is None else Value(body)) for d, body in siblings),
     )
 
 
-def seen(*dots: Dot) -> Cover:
+def seen(*dots: Dot) -> VersionVector:
     """A context that covers all up to ``dots``."""
-    return Cover.up_to(dots)
+    return VersionVector.up_to(dots)
 
 
 def clock(*dots: Dot) -> NodeClock:
@@ -68,7 +68,7 @@ class Story:
         key: Key,
         body: bytes | None,
         *,
-        context: Cover | None = None,
+        context: VersionVector | None = None,
         before: Entry | None = None,
         shown: Iterable[bytes] = (),
     ) -> Operation:
@@ -99,7 +99,7 @@ class Story:
         batch.meta[CLOCK_RECORD] = encode_clock(disk.clock.with_dots(dots))
         self.checker.on_durable(self.ledger.apply(f"n{node}", batch))
 
-    def ack(self, operation: Operation, where: Dot, stamp: int, context: Cover | None = None) -> None:
+    def ack(self, operation: Operation, where: Dot, stamp: int, context: VersionVector | None = None) -> None:
         written = Written(where, Stamp(stamp), "", created=False, context=context)
         disk = self.ledger.disks[operation.node]
         self.history.acknowledge(operation, written, self.now_us)
@@ -117,7 +117,7 @@ class Story:
         body: bytes | None,
         entry: Entry,
         *,
-        context: Cover | None = None,
+        context: VersionVector | None = None,
         before: Entry | None = None,
         shown: Iterable[bytes] = (),
     ) -> Operation:
@@ -125,8 +125,8 @@ class Story:
         operation = self.invoke(node, key, body, context=context, before=before, shown=shown)
         where = max(d for d in entry.dots() if d.writer == node)
         self.disk(node, {key: entry}, *entry.dots(), where)
-        answered = entry.cover if isinstance(entry, MvEntry) else None
-        stamp = where.counter if isinstance(entry, MvEntry) else entry.stamp
+        answered = entry.cover if isinstance(entry, MvRegister) else None
+        stamp = where.counter if isinstance(entry, MvRegister) else entry.stamp
         self.ack(operation, where, stamp, answered)
         return operation
 

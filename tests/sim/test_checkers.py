@@ -7,13 +7,13 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
-from kvgossip.model.gc.horizon import Frontier
+from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.interface.effects import Event
 from kvgossip.node.interface.results import Refusal
@@ -211,7 +211,7 @@ def test_who_only_heard_of_a_delete_from_a_client_may_still_show_its_value() -> 
     story.write(1, MV, b"a", mv([A1], (A1, b"a")))
     story.write(1, MV, None, mv([A2], (A2, None)), context=seen(A1))
     only_b = mv([B1], (B1, b"b"))
-    story.write(2, MV, b"b", MvEntry(only_b.cover.with_dots([A2]), only_b.siblings))
+    story.write(2, MV, b"b", MvRegister(only_b.cover.with_dots([A2]), only_b.siblings))
     story.disk(2, {MV: mv([A2, B1], (A1, b"a"), (B1, b"b"))}, A1)
     story.disk(2, {MV: mv([A2, B1], (B1, b"b"))}, A2)
     with broken("NoResurrection"):
@@ -377,7 +377,7 @@ def test_the_answer_to_an_mv_write_covers_the_context_sent_and_its_own_dot() -> 
 
 
 def test_the_answer_to_an_mv_write_covers_no_value_that_stands_beside_it() -> None:
-    for answered, is_lawful in ((Cover().with_dots([A2]), True), (seen(A2), False)):
+    for answered, is_lawful in ((VersionVector().with_dots([A2]), True), (seen(A2), False)):
         story = Story(WritesSupersede)
         operation = story.invoke(1, MV, b"b")
         story.disk(1, {MV: mv([A2], (A1, b"a"), (A2, b"b"))}, A1, A2)
@@ -706,7 +706,7 @@ def test_a_watcher_ends_with_what_the_nodes_hold() -> None:
 
 def test_a_watcher_may_have_seen_a_value_expire_before_the_clocks_were_set_back() -> None:
     story = Story(WatchersSeeAll)
-    entry = KvEntry(A1, Stamp(10), Value(b"a", expires_ms=5_000_000))
+    entry = LwwRegister(A1, Stamp(10), Value(b"a", expires_ms=5_000_000))
     states = [NodeState("n1", "", clock(A1), {KV: entry}, ReplicaId(1), ReplicaId(1))]
     with broken("WatchersSeeAll"):
         story.checker.on_watched("w", Target((KV,)), {}, states, 0)
@@ -730,7 +730,7 @@ def test_a_watcher_that_was_shown_everything_holds_what_its_node_holds() -> None
 def visit(
     entry: Entry | None, before: Entry | None = None, wrote: Operation | None = None, *forgotten: Dot
 ) -> Visit:
-    frontier = Frontier(1, clock(*forgotten), Stamp(99)) if forgotten else None
+    frontier = GcHorizon(1, clock(*forgotten), Stamp(99)) if forgotten else None
     return Visit("visitor", KV, entry, before, wrote, frontier)
 
 

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvgossip.sim.faults.partial_heal import Siege
+from kvgossip.sim.faults.partial_heal import PartialHeal
 from kvgossip.sim.run import SEEDS, Case, Simulation
 from kvgossip.sim.world.fault import Fault
 from kvgossip.sim.world.node import SimNode
@@ -13,7 +13,7 @@ from kvgossip.sim.world.scheduler import SECOND
 pytestmark = pytest.mark.long
 
 
-def reached(siege: Siege, simulation: Simulation) -> list[SimNode]:
+def reached(siege: PartialHeal, simulation: Simulation) -> list[SimNode]:
     """The nodes of the core that its hub reaches by links which work both ways, maybe through others."""
     network = simulation.cluster.network
     found = [siege.core[0]]
@@ -35,7 +35,7 @@ def test_the_core_is_connected_up_and_awake_and_everybody_else_is_away(luck: int
     for node in cluster.nodes:
         cluster.start(node)
     cluster.scheduler.run_until(5 * SECOND)
-    siege = Siege(cluster, Random(luck), SEEDS)
+    siege = PartialHeal(cluster, Random(luck), SEEDS)
     siege.begin()
     assert 2 <= len(siege.core) <= 6
     assert len(reached(siege, simulation)) == len(siege.core)
@@ -52,14 +52,14 @@ def test_the_core_is_connected_up_and_awake_and_everybody_else_is_away(luck: int
 
 def test_a_core_that_does_not_converge_breaks_the_promise(monkeypatch: pytest.MonkeyPatch) -> None:
     """All links within the core are cut here, which a siege never does by itself."""
-    begin = Siege.begin
+    begin = PartialHeal.begin
 
-    def begin_and_cut(self: Siege) -> None:
+    def begin_and_cut(self: PartialHeal) -> None:
         begin(self)
         links = [(a.address, b.address) for a in self.core for b in self.core if a is not b]
         simulation.cluster.network.cut(links, Fault.SIEGE)
 
-    monkeypatch.setattr(Siege, "begin", begin_and_cut)
+    monkeypatch.setattr(PartialHeal, "begin", begin_and_cut)
     simulation = Simulation(Case(6, windows=(), clients=(0, 1), writes_each=40, nodes=3))
     cluster = simulation.cluster
     cut = [(a.address, b.address) for a in cluster.nodes for b in cluster.nodes if a is not b]

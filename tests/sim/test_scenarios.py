@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from kvgossip.model.causality.hlc import stamp_ms
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.node.interface.results import Written
@@ -58,7 +58,7 @@ class World:
     def bodies(self, node: SimNode, key: Key) -> list[bytes]:
         assert node.replica is not None
         entry = node.replica.get(key)
-        if isinstance(entry, KvEntry):
+        if isinstance(entry, LwwRegister):
             return [entry.value.body] if entry.value else []
         return sorted(s.value.body for s in entry.siblings if s.value) if entry else []
 

@@ -5,19 +5,19 @@ from typing import Any
 import pytest
 
 from kvgossip.model.ids import Key
-from kvgossip.node.scrubber import Recount
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.scrubber import Scrubber
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.sim.run import run_seed
 from kvgossip.sim.world.cluster import Cluster
 
 
 def test_the_recount_of_a_simulated_node_finds_a_tree_that_drifts(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = Staging.stage_entry
+    stage = GroupCommit.stage_entry
 
-    def stage_as_new(staging: Staging, key: Key, *args: Any, **kwargs: Any) -> int:
+    def stage_as_new(staging: GroupCommit, key: Key, *args: Any, **kwargs: Any) -> int:
         return stage(staging, key, *args, **{**kwargs, "replaced": None})
 
-    monkeypatch.setattr(Staging, "stage_entry", stage_as_new)
+    monkeypatch.setattr(GroupCommit, "stage_entry", stage_as_new)
     for check in ("check_invariants", "check_machines"):  # they would find the fault first
         monkeypatch.setattr(Cluster, check, lambda cluster: None)
     report = run_seed(3)
@@ -26,13 +26,13 @@ def test_the_recount_of_a_simulated_node_finds_a_tree_that_drifts(monkeypatch: p
 
 @pytest.mark.long
 def test_a_seed_recounts_and_finds_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    recounts: list[Recount] = []
-    begin = Recount.__init__
+    recounts: list[Scrubber] = []
+    begin = Scrubber.__init__
 
-    def noted(recount: Recount, *args: object) -> None:
+    def noted(recount: Scrubber, *args: object) -> None:
         begin(recount, *args)  # type: ignore[arg-type]
         recounts.append(recount)
 
-    monkeypatch.setattr(Recount, "__init__", noted)
+    monkeypatch.setattr(Scrubber, "__init__", noted)
     assert run_seed(3).violation is None
     assert sum(recount.completed_count for recount in recounts) > 0

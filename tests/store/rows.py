@@ -4,7 +4,7 @@ from random import Random
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK, entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry
@@ -20,7 +20,7 @@ def key(name: str) -> Key:
 
 def value(body: bytes) -> bytes:
     """An entry with this value: a store that computes its records anew reads it."""
-    return encode_entry(KvEntry(Dot(ReplicaId(1), 1), Stamp(1), Value(body)))
+    return encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Stamp(1), Value(body)))
 
 
 def change(store: Store, name: str, data: bytes, *, digest_seed: int = SEED) -> RowChange:

@@ -14,15 +14,15 @@ from kvgossip.errors import BackupError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_clock, encode_clock, encode_entry
 from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ids import Address, Generation, Key, Kind, ReplicaId, make_key
-from kvgossip.model.member import Member, MemberRow, Standing
+from kvgossip.model.member import Member, MemberClaim, MemberRow
 from kvgossip.store.backup_format import SIGNATURE, About, BackupReader, BackupWriter, SavedRow
 
 GOLDEN = Path(__file__).parent / "golden.kvgossip"
@@ -30,12 +30,12 @@ GOLDEN = Path(__file__).parent / "golden.kvgossip"
 ONE, TWO = ReplicaId(1), ReplicaId(2)
 ABOUT = About(1_700_000_000_000, "n1", "0000000000000001", "0.1.0", "test", "00" * 15 + "07", 604_800_000)
 ENTRIES: dict[Key, Entry] = {
-    make_key(Kind.KV, b"deleted"): KvEntry(Dot(ONE, 3), Stamp(3 << 16), None),
-    make_key(Kind.KV, "ü/text".encode()): KvEntry(
+    make_key(Kind.KV, b"deleted"): LwwRegister(Dot(ONE, 3), Stamp(3 << 16), None),
+    make_key(Kind.KV, "ü/text".encode()): LwwRegister(
         Dot(ONE, 1), Stamp(1 << 16), Value(b"on", "text/plain", 32_000_000_000_000)
     ),
-    make_key(Kind.MV, b"cart"): MvEntry(
-        Cover({ONE: ((1, 4),), TWO: ((1, 1), (5, 6))}),
+    make_key(Kind.MV, b"cart"): MvRegister(
+        VersionVector({ONE: ((1, 4),), TWO: ((1, 1), (5, 6))}),
         (
             Sibling(Dot(ONE, 4), Stamp(4 << 16), Value(b"milk")),
             Sibling(Dot(TWO, 1), Stamp(5 << 16), Value(b"eggs", "text/plain")),
@@ -44,7 +44,7 @@ ENTRIES: dict[Key, Entry] = {
 }
 MEMBER = MemberRow(
     Member(ONE, Generation(2), 1, "n1", Address("a:7701"), "http://a:7700", "0.1.0", "z", 2, (("k", "v"),)),
-    Standing(Generation(2), 3),
+    MemberClaim(Generation(2), 3),
     0,
 )
 CLOCK = NodeClock({ONE: ((1, 4),), TWO: ((1, 1), (5, 6))})
@@ -130,7 +130,7 @@ def test_parts_that_are_missing_doubled_or_misplaced_are_noticed() -> None:
     [
         (b"\x09x", b"", "not a key"),
         (b"\x01x", b"\x01", "cannot be read"),
-        (b"\x01", encode_entry(KvEntry(Dot(ONE, 1), Stamp(1), None)), "cannot be read"),
+        (b"\x01", encode_entry(LwwRegister(Dot(ONE, 1), Stamp(1), None)), "cannot be read"),
     ],
     ids=["no-key", "no-entry", "no-name"],
 )
@@ -141,7 +141,7 @@ def test_an_entry_that_is_none_is_named(key: bytes, data: bytes, reason: str) ->
 
 
 def test_keys_out_of_order_are_refused() -> None:
-    data = encode_entry(KvEntry(Dot(ONE, 1), Stamp(1), None))
+    data = encode_entry(LwwRegister(Dot(ONE, 1), Stamp(1), None))
     for names in (b"ba", b"aa"):
         writer = BackupWriter()
         rows = [(make_key(Kind.KV, bytes([name])), data) for name in names]

@@ -6,11 +6,11 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry
-from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, due_of
+from kvgossip.model.gc.deadline import NEVER, TOMBSTONE, gc_deadline_of
 from kvgossip.model.ids import ReplicaId
 from kvgossip.store.interface import Batch, RowChange, Store
 from tests.store.conftest import Disk
@@ -23,13 +23,13 @@ def entry_change(store: Store, name: str, *, expires_ms: int = 0, deleted_ms: in
     """A value that expires, or with ``deleted_ms`` a tombstone of that time."""
     row_key = key(name)
     value = None if deleted_ms else Value(b"v", "", expires_ms)
-    entry = KvEntry(Dot(ReplicaId(1), 1), stamp_at(deleted_ms or 1), value)
+    entry = LwwRegister(Dot(ReplicaId(1), 1), stamp_at(deleted_ms or 1), value)
     data = encode_entry(entry)
     place = key_hash(SEED, row_key), row_key
     (old,) = store.get_marks([place])
     digest, old_digest = entry_digest(SEED, row_key, data), None if old is None else old.digest
     old_due = NEVER if old is None else old.due
-    return RowChange(row_key, place[0], digest, data, old_digest, due_of(entry), old_due)
+    return RowChange(row_key, place[0], digest, data, old_digest, gc_deadline_of(entry), old_due)
 
 
 def dues(store: Store, first: int = 0, last: int = EVER, *, rows_max: int = 100) -> list[tuple[int, str]]:

@@ -6,11 +6,11 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_entry, peek_stamp
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
-from kvgossip.store.interface import HASH_MAX, Batch, HashRow, Mark, RowChange, Store
+from kvgossip.store.interface import HASH_MAX, Batch, HashRow, RowChange, RowSummary, Store
 from tests.store.conftest import Disk
 from tests.store.rows import SEED, all_hash_rows, change, commit, key, put, value
 
@@ -46,11 +46,11 @@ def test_an_overwrite_replaces_the_row(store: Store) -> None:
     assert len(all_hash_rows(store)) == 1
 
 
-def mark(name: str, data: bytes) -> Mark:
-    return Mark(entry_digest(SEED, key(name), data), peek_stamp(key(name), data))
+def mark(name: str, data: bytes) -> RowSummary:
+    return RowSummary(entry_digest(SEED, key(name), data), peek_stamp(key(name), data))
 
 
-def marks(store: Store, names: str) -> list[Mark | None]:
+def marks(store: Store, names: str) -> list[RowSummary | None]:
     return store.get_marks([(key_hash(SEED, key(name)), key(name)) for name in names])
 
 
@@ -61,17 +61,17 @@ def test_many_rows_are_read_at_once_in_the_order_asked_for(store: Store) -> None
 
 
 def test_marks_are_read_together_in_the_order_asked_for(store: Store) -> None:
-    stamped = encode_entry(KvEntry(Dot(ReplicaId(1), 1), Stamp(77), None))
+    stamped = encode_entry(LwwRegister(Dot(ReplicaId(1), 1), Stamp(77), None))
     put(store, a=b"1", b=stamped)
     assert marks(store, "bxab") == [mark("b", stamped), None, mark("a", b"1"), mark("b", stamped)]
-    assert marks(store, "b")[0] == Mark(entry_digest(SEED, key("b"), stamped), Stamp(77))
+    assert marks(store, "b")[0] == RowSummary(entry_digest(SEED, key("b"), stamped), Stamp(77))
     assert store.get_marks([]) == []
 
 
 def test_an_entry_of_a_kind_without_a_deciding_stamp_has_none_in_its_mark(store: Store) -> None:
     mv, data = make_key(Kind.MV, b"k"), bytes(range(20))
     commit(store, Batch([RowChange(mv, 9, 10, data, None)]))
-    assert store.get_marks([(9, mv)]) == [Mark(10, Stamp(0))]
+    assert store.get_marks([(9, mv)]) == [RowSummary(10, Stamp(0))]
 
 
 def test_rows_and_marks_read_together_are_committed_ones(store: Store) -> None:
@@ -193,7 +193,9 @@ def test_of_many_neighbours_those_have_a_mark_that_are_committed(
     store.write(unpublished)
     if not is_in_order:
         Random(1).shuffle(places)
-    assert store.get_marks(places) == [Mark(7, STAMP_ZERO) if place in rows else None for place in places]
+    assert store.get_marks(places) == [
+        RowSummary(7, STAMP_ZERO) if place in rows else None for place in places
+    ]
 
 
 @pytest.mark.parametrize("rows_max", [1, 3, MANY])

@@ -14,8 +14,8 @@ from kvgossip.model.member import (
     VERSION_MAX,
     Load,
     Member,
+    MemberClaim,
     MemberState,
-    Standing,
 )
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
@@ -49,7 +49,7 @@ offers = st.builds(m.Offer, keys, u128, sizes, tuples_of(dots))
 known = st.builds(m.Known, u64.map(ReplicaId), u32.map(Generation), u64.map(StartNumber), u64)
 states = st.sampled_from(MemberState)
 incarnations = uints(INCARNATION_MAX)
-standings = st.builds(Standing, u32.map(Generation), incarnations, states)
+standings = st.builds(MemberClaim, u32.map(Generation), incarnations, states)
 digests = st.builds(m.MemberDigest, u64.map(ReplicaId), u64, standings)
 claims = st.builds(m.Claim, u64.map(ReplicaId), standings, u64.map(ReplicaId))
 texts = st.sampled_from(["n", "é", "10.0.0.1:7701", "x" * 64])
@@ -87,7 +87,7 @@ def members_of(
 def records_of(members: st.SearchStrategy[Member]) -> st.SearchStrategy[m.Record]:
     return st.builds(
         lambda member, incarnation, state, gone_ms: m.Record(
-            member, Standing(member.generation, incarnation, state), gone_ms
+            member, MemberClaim(member.generation, incarnation, state), gone_ms
         ),
         members,
         incarnations,

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from kvgossip.config import FRAME_BYTES_MAX, WIRE_VERSION
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import ROW_KEY_BYTES_MAX, Address, Generation, Key, ReplicaId, StartNumber
-from kvgossip.model.member import Member, Standing
+from kvgossip.model.member import Member, MemberClaim
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.hypothesis_inputs import examples
@@ -250,7 +250,7 @@ def test_a_member_says_how_much_it_holds_since_this_release() -> None:
     member = Member(ReplicaId(1), Generation(1), 1, "n", Address("a:1"), "a:1", "0")
     later = replace(member, entries=7, staleness_ms=60_000)
     for sent in (member, later, replace(member, entries=7)):
-        frame_ = codec.encode(m.MemberNews((m.Record(sent, Standing(Generation(1))),), ()))
+        frame_ = codec.encode(m.MemberNews((m.Record(sent, MemberClaim(Generation(1))),), ()))
         decoded = codec.decode(frame_)
         assert isinstance(decoded, m.MemberNews)
         assert decoded.records[0].member == sent
@@ -353,7 +353,7 @@ def test_any_field_replaced_by_anything_is_refused_or_of_its_type(data: st.DataO
 def test_members_in_one_message_are_bounded() -> None:
     """Each may cost a message to whom it names."""
     member = Member(ReplicaId(1), Generation(1), 1, "n", Address("a:1"), "a:1", "0")
-    record = m.Record(member, Standing(Generation(1)))
+    record = m.Record(member, MemberClaim(Generation(1)))
     most = m.MemberAck2((record,) * codec.MEMBER_ITEMS_MAX, ())
     assert codec.decode(codec.encode(most)) == most
     for many in (

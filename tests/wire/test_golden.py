@@ -5,13 +5,13 @@ import pytest
 from kvgossip.model.aggregate import Mass
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Generation, Key, ReplicaId, StartNumber
-from kvgossip.model.member import Load, Member, MemberState, Standing
+from kvgossip.model.member import Load, Member, MemberClaim, MemberState
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 
 R1, R2 = ReplicaId(0x0102030405060708), ReplicaId(7)
 KNOWN = m.Known(R1, Generation(2), StartNumber(3), 4)
-SUSPECT = Standing(Generation(2), 300, MemberState.SUSPECT)
+SUSPECT = MemberClaim(Generation(2), 300, MemberState.SUSPECT)
 DIGEST = m.MemberDigest(R2, 5, SUSPECT)
 CLAIM = m.Claim(R2, SUSPECT, R1)
 RECORD = m.Record(

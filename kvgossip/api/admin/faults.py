@@ -17,7 +17,7 @@ from kvgossip.api.http.query import Query
 from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Answer, Json, json_answer
 from kvgossip.api.keys.items import NAMES
-from kvgossip.model.ids import OF_CLIENTS, Address, element_name, is_element, kind_of, name_of, whole_of
+from kvgossip.model.ids import OF_CLIENTS, Address, collection_of, element_name, is_element, kind_of, name_of
 from kvgossip.runtime.arrival_recorder import Arrival, Laboratory
 from kvgossip.runtime.node import Node
 
@@ -98,7 +98,7 @@ def _state_json(node: Node) -> dict[str, Json]:
 
 def _arrival_json(arrival: Arrival) -> Json:
     key, kind = arrival.key, kind_of(arrival.key)
-    whole = whole_of(key) if is_element(key) else key
+    whole = collection_of(key) if is_element(key) else key
     part = {NAMES[kind]: element_name(key).decode()} if is_element(key) else {}
     return {
         "number": arrival.number,

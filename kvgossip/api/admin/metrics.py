@@ -34,7 +34,7 @@ from kvgossip.runtime.addresses.seed_status import SeedState
 from kvgossip.runtime.node import Node
 from kvgossip.runtime.telemetry.metrics import Histogram, Measures
 from kvgossip.runtime.telemetry.resource_usage import DISK_FULL, LOOP_STALLED, resident_bytes
-from kvgossip.security.auth.authenticator import Guard
+from kvgossip.security.auth.authenticator import Authenticator
 from kvgossip.security.auth.authenticator import Refusal as Refused
 from kvgossip.store.rocks.limits import free_bytes
 
@@ -365,7 +365,7 @@ def _requests(ended: Counter[tuple[str, str, int]]) -> Metric:
     return family
 
 
-def _accounts_refused(guard: Guard | None) -> Metric:
+def _accounts_refused(guard: Authenticator | None) -> Metric:
     counts = [(reason, 0 if guard is None else guard.refused[reason]) for reason in Refused]
     return _counters("accounts_refused", "Requests that failed authentication, by reason.", "kind", counts)
 

@@ -23,7 +23,7 @@ from kvgossip.api.keys.json_lines import LINES_MEDIA
 from kvgossip.api.session import HELD_BYTES, HELD_S, SESSION
 from kvgossip.api.streaming_response import Stream
 from kvgossip.config import KEY_BYTES_MAX
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Key
 from kvgossip.model.permissions import Act
@@ -40,7 +40,7 @@ TURN_LINES = 16
 TURN_BYTES = 16 << 10
 """After this many lines, and before a line of this size, a batch checks whether its time slice is used up."""
 
-_Parsed = tuple[str | None, Key | Change | Exception, Cover | None]
+_Parsed = tuple[str | None, Key | Change | Exception, VersionVector | None]
 """The key as the client wrote it, the operation or why there is none, and the context of a get."""
 
 

@@ -26,9 +26,9 @@ from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.keys.items import NAMES
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import ContextError
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.ids import Key, Kind, make_key, make_whole
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_key
 from kvgossip.model.tokens.causal_context import decode_context
 from kvgossip.node.write_path.operations import Change, Write
 from kvgossip.service import validation as changes
@@ -55,7 +55,7 @@ class Operation(Struct, tag_field="op", forbid_unknown_fields=True, gc=False):
         if kind not in NAMES or named[kind is Kind.SET] is not UNSET:
             detail = "member is valid only with kind set, and field only with kind map"
             raise ProblemError(Problem.BAD_LINE, detail)
-        whole, element = make_whole(kind, self.name.encode()), named[kind is Kind.MAP]
+        whole, element = make_collection_key(kind, self.name.encode()), named[kind is Kind.MAP]
         if element is not UNSET:
             if isinstance(self, Touch):
                 detail = (
@@ -133,7 +133,7 @@ def checked_amount(amount: object) -> int:
         raise ProblemError(Problem.BAD_LINE, str(error)) from None
 
 
-def context_of(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -> Cover | None:
+def context_of(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -> VersionVector | None:
     """What the client has seen of the key; None without a context. Raises ``ProblemError``."""
     if operation.context is UNSET:
         return None
@@ -148,7 +148,7 @@ def context_of(secret: ClusterSecret, operation: Get | Put | Delete, key: Key) -
         raise ProblemError(Problem.BAD_CONTEXT, detail) from None
 
 
-def write_of(put: Put, key: Key, now_ms: int, context: Cover | None = None) -> Write:
+def write_of(put: Put, key: Key, now_ms: int, context: VersionVector | None = None) -> Write:
     """A ``ttl`` starts at ``now_ms``. Raises ``ProblemError`` or ``OperationError``."""
     if put.kind == "set" and put.value is UNSET and put.value_base64 is UNSET:
         put.value = ""  # a member has no value

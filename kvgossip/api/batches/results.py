@@ -12,7 +12,7 @@ from kvgossip.api.keys.kv import NOT_FOUND_DETAIL
 from kvgossip.api.keys.siblings import sibling_json
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.causality.hlc import format_stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import Kind, element_name, is_element, kind_of
@@ -95,7 +95,7 @@ def show_written(secret: ClusterSecret, write: Change, outcome: Written | Unneed
     )
 
 
-def show_view(secret: ClusterSecret, view: View, sent: Cover | None) -> LineAnswer:
+def show_view(secret: ClusterSecret, view: View, sent: VersionVector | None) -> LineAnswer:
     """Return the result of a get, for a client that ``sent`` this context. Raises ``ProblemError``."""
     key, value, cover = view.key, view.value, view.context
     if cover is not None and view.size > ENTRY_BYTES_MAX:

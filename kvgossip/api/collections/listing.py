@@ -9,7 +9,7 @@ from kvgossip.api.http.response import Json, Response, json_line
 from kvgossip.api.keys import json_lines
 from kvgossip.api.keys.items import describe_with_values
 from kvgossip.api.keys.listing import read_limit
-from kvgossip.model.ids import Key, Kind, element_name, kind_of, name_of, whole_of
+from kvgossip.model.ids import Key, Kind, collection_of, element_name, kind_of, name_of
 from kvgossip.node.read_path.view import View
 from kvgossip.service import ranges
 from kvgossip.service.caller import Caller
@@ -49,7 +49,7 @@ async def names(caller: Caller, request: Request, prefix: Key, query: Query) -> 
             caller, request, scan, partial(describe_with_values, caller.node.secret)
         )
     found, cursor = await ranges.read_page(
-        caller, scan, read_limit(query), lambda view: name_of(whole_of(view.key)).decode()
+        caller, scan, read_limit(query), lambda view: name_of(collection_of(view.key)).decode()
     )
     return json_line({"keys": found, "cursor": cursor})
 

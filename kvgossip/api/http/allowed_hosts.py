@@ -15,7 +15,7 @@ from kvgossip.runtime.node import Node
 _REMEMBERED_MAX = 256
 
 
-class OwnNames:
+class AllowedHosts:
     """The names of one node."""
 
     def __init__(self, node: Node) -> None:

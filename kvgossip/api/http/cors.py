@@ -31,7 +31,7 @@ from shlex import quote
 
 from multidict import MultiMapping
 
-from kvgossip.api.http.allowed_hosts import OwnNames
+from kvgossip.api.http.allowed_hosts import AllowedHosts
 from kvgossip.api.http.host import check_host
 from kvgossip.api.http.problem import Problem, ProblemError
 from kvgossip.api.http.response import Answer
@@ -77,7 +77,7 @@ PREFLIGHT_S = 7_200
 _SEEN_CHARS_MAX = 100
 
 
-def check_name(raw_target: str, headers: MultiMapping[str], names: OwnNames) -> None:
+def check_name(raw_target: str, headers: MultiMapping[str], names: AllowedHosts) -> None:
     """Raise ``ProblemError`` (421) if the client calls this node by a name that is not one of ``names``."""
     authority = split_authority(raw_target)
     called = headers.get("Host", "") if authority is None else authority
@@ -95,7 +95,7 @@ def check_page(
     raw_target: str,
     headers: MultiMapping[str],
     allowed: Collection[Origin],
-    names: OwnNames | None = None,
+    names: AllowedHosts | None = None,
 ) -> None:
     """Raise ``ProblemError``: 400 for an invalid ``Host``, 403 for a change that a foreign page asks for.
 
@@ -162,7 +162,7 @@ def answer_preflight(method: str, headers: MultiMapping[str], allowed: Collectio
     )
 
 
-def _is_ours(host: Host, allowed: Collection[Origin], names: OwnNames | None) -> bool:
+def _is_ours(host: Host, allowed: Collection[Origin], names: AllowedHosts | None) -> bool:
     """True if no foreign page can take the name of ``host``."""
     is_known = names is not None and names.has(host.name)
     return is_known or host.is_fixed or host.name in {origin.name for origin in allowed}

@@ -7,7 +7,7 @@ from kvgossip.api.http.response import Json
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
-from kvgossip.model.ids import Key, Kind, element_name, is_element, kind_of, name_of, whole_of
+from kvgossip.model.ids import Key, Kind, collection_of, element_name, is_element, kind_of, name_of
 from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.read_path.view import View
 
@@ -20,7 +20,7 @@ TOO_LARGE = (
 
 def names_of(key: Key) -> dict[str, Json]:
     if is_element(key):
-        return {"key": name_of(whole_of(key)).decode(), NAMES[kind_of(key)]: element_name(key).decode()}
+        return {"key": name_of(collection_of(key)).decode(), NAMES[kind_of(key)]: element_name(key).decode()}
     return {"key": name_of(key).decode()}
 
 

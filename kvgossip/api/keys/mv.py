@@ -17,7 +17,7 @@ from kvgossip.api.keys.kv import not_found
 from kvgossip.api.keys.precondition import is_known, read_condition
 from kvgossip.api.keys.siblings import Parts, send_parts, show_siblings
 from kvgossip.model.causality.hlc import format_stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.causal_context import decode_context, encode_context
@@ -77,14 +77,14 @@ async def delete(caller: Caller, request: Request, key: Key, query: Query) -> An
     return await writes.delete(caller, key, demand_of_write(read_condition(request.headers)), context)
 
 
-def read_context(secret: ClusterSecret, request: Request, key: Key) -> Cover | None:
+def read_context(secret: ClusterSecret, request: Request, key: Key) -> VersionVector | None:
     """What the client has seen of the key; None if it sent no context. Raises ``ContextError``."""
     text = request.headers.get("Kv-Context")
     return None if text is None else decode_context(secret, key, text)
 
 
 def context_headers(
-    secret: ClusterSecret, key: Key, cover: Cover | None, version: str, sent: str | None
+    secret: ClusterSecret, key: Key, cover: VersionVector | None, version: str, sent: str | None
 ) -> dict[str, str]:
     """The context of a client that sent one, or none, and is shown ``cover``. Raises ``ContextError``.
 

@@ -11,7 +11,7 @@ from kvgossip.api.http.request import Request
 from kvgossip.api.http.response import Answer
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp, format_stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Key
 from kvgossip.model.tokens.causal_context import encode_context
 from kvgossip.node.interface.results import Written
@@ -27,7 +27,7 @@ async def put(
     key: Key,
     query: Query,
     condition: Condition,
-    context: Cover | None = None,
+    context: VersionVector | None = None,
 ) -> Answer:
     """Store the body of a request. A TTL starts when the body has arrived."""
     ttl = query.get("ttl")
@@ -42,7 +42,9 @@ async def put(
     return add_form_hint(request, answer_write(caller, key, written, 201 if written.created else 204))
 
 
-async def delete(caller: Caller, key: Key, condition: Condition, context: Cover | None = None) -> Answer:
+async def delete(
+    caller: Caller, key: Key, condition: Condition, context: VersionVector | None = None
+) -> Answer:
     written = await operations.write(caller, Write(key, None, context, condition))
     return Answer(204, {}) if written is None else answer_write(caller, key, written, 204)
 

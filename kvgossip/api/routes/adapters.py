@@ -21,7 +21,7 @@ from kvgossip.api.keys.precondition import explain_failure
 from kvgossip.api.migration_hints import HARMLESS, advise_on_parameter, advise_without_key
 from kvgossip.api.routes.route import Route
 from kvgossip.api.session import HEADER, SESSION, SessionReply, find_session
-from kvgossip.model.ids import Key, Kind, make_key, make_whole, name_of
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_key, name_of
 from kvgossip.runtime.node import Node
 from kvgossip.service import operations
 from kvgossip.service.access import Permit
@@ -94,7 +94,9 @@ class Data:
             prefix = query.get("prefix", "").encode()
             permit.demand_range(route.rights or (), prefix)
             return Key(bytes([self.kind]) + prefix), query
-        key = request.key or (make_key if scope is Scope.KEY else make_whole)(self.kind, decode_name(rest))
+        key = request.key or (make_key if scope is Scope.KEY else make_collection_key)(
+            self.kind, decode_name(rest)
+        )
         if permit.is_limited:
             permit.demand(route.rights or (), name_of(key))
         return key, query

@@ -19,10 +19,10 @@ from xxhash import xxh3_64_intdigest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry, live_values, merge_entries
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Kind, make_key
@@ -129,9 +129,9 @@ class Workload:
         """Record an acknowledged write. Each side writes a key at most once."""
         value = None if operation.body is None else Value(operation.body)
         entry: Entry = (
-            KvEntry(dot, stamp, value)
+            LwwRegister(dot, stamp, value)
             if operation.name.kind is Kind.KV
-            else MvEntry(Cover.up_to([dot]), (Sibling(dot, stamp, value),))
+            else MvRegister(VersionVector.up_to([dot]), (Sibling(dot, stamp, value),))
         )
         self._written.setdefault(operation.name, {})[operation.side] = entry
 
@@ -158,7 +158,7 @@ class Workload:
         """The write that must have lost, for each ``kv`` key that both sides gave different values."""
         losses = {}
         for name, by_side in self._written.items():
-            writes = [entry for entry in by_side.values() if isinstance(entry, KvEntry)]
+            writes = [entry for entry in by_side.values() if isinstance(entry, LwwRegister)]
             if len(writes) == 2 and writes[0].value != writes[1].value:
                 loser, winner = sorted(writes, key=lambda entry: (entry.stamp, entry.dot))
                 bodies = [] if loser.value is None else [loser.value.body]

@@ -12,7 +12,7 @@ from kvgossip.cli.terminal.names import escape_fully
 from kvgossip.cli.terminal.output import value_json
 from kvgossip.client.http.request import describe_problem
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, element_name, is_element, kind_of, name_of, whole_of
+from kvgossip.model.ids import Key, Kind, collection_of, element_name, is_element, kind_of, name_of
 
 Operation = Mapping[str, object]
 
@@ -40,7 +40,7 @@ def named(key: Key) -> dict[str, object]:
     kind = kind_of(key)
     if is_element(key):
         word, element = "member" if kind is Kind.SET else "field", element_name(key).decode()
-        return {"kind": kind.name.lower(), "key": name_of(whole_of(key)).decode(), word: element}
+        return {"kind": kind.name.lower(), "key": name_of(collection_of(key)).decode(), word: element}
     return {"kind": kind.name.lower(), "key": name_of(key).decode()}
 
 

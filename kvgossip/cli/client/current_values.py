@@ -12,7 +12,7 @@ from kvgossip.cli.terminal.output import bytes_in
 from kvgossip.client import listings
 from kvgossip.client.http.urls import FLAG, prefix_target
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
-from kvgossip.model.ids import COLLECTIONS, Key, Kind, make_element, make_key, make_whole, name_of
+from kvgossip.model.ids import COLLECTIONS, Key, Kind, make_collection_key, make_element, make_key, name_of
 
 
 class Present(NamedTuple):
@@ -64,7 +64,7 @@ def _read_elements(
             raise refusal_in(item)
         if "key" in item:  # else it is the session
             element = str(item.get("member", item.get("field")))
-            key = make_element(make_whole(kind, item["key"].encode()), element.encode())
+            key = make_element(make_collection_key(kind, item["key"].encode()), element.encode())
             yield key, Present((_value_of(item, b"" if kind is Kind.SET else bytes_in(item)),), None, None)
 
 

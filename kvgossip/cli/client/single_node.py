@@ -7,7 +7,7 @@ from kvgossip.cli.client.reply import Reply, command_error
 from kvgossip.cli.terminal.exit_code import CommandError
 from kvgossip.client.errors import RequestError
 from kvgossip.client.http.async_pool import AsyncAsker
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.http.request import Request
 from kvgossip.client.nodes.credentials import Access
 from kvgossip.client.nodes.node_url import NodeUrl
@@ -18,7 +18,7 @@ class SingleNodeClient:
 
     def __init__(self, url: NodeUrl, access: Access, timeout_s: float) -> None:
         self.url = url.shown
-        self._asker = AsyncAsker(Turn([url]), timeout_s=timeout_s, access=access)
+        self._asker = AsyncAsker(NodeOrder([url]), timeout_s=timeout_s, access=access)
 
     async def send(self, request: Request, *statuses: int) -> Reply:
         """Return the response, which must have one of ``statuses`` if any are given."""

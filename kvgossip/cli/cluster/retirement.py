@@ -8,7 +8,7 @@ from kvgossip.cli.flags.arguments import Commands, add_output, add_url
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.cli.terminal.humanize import counted, duration
 
-Retirement: TypeAlias = dict[str, Any]
+GcCoordinator: TypeAlias = dict[str, Any]
 """As ``/v1/cluster/retirement`` has it."""
 PATH = "/v1/cluster/retirement"
 
@@ -45,7 +45,7 @@ def run(arguments: argparse.Namespace) -> ExitCode:
     return ExitCode.OK
 
 
-def lines(found: Retirement) -> Iterator[str]:
+def lines(found: GcCoordinator) -> Iterator[str]:
     """What is kept, and what to do about it."""
     if found["waiting"]:
         age = duration(found["oldest_ms_ago"])
@@ -63,7 +63,7 @@ def lines(found: Retirement) -> Iterator[str]:
         yield from remedies(found)
 
 
-def remedies(found: Retirement) -> Iterator[str]:
+def remedies(found: GcCoordinator) -> Iterator[str]:
     """What an operator can do about each member that holds something up."""
     from shlex import quote
 
@@ -86,7 +86,7 @@ def remedies(found: Retirement) -> Iterator[str]:
             yield f"waiting for {name}, which has not responded recently"
 
 
-def lasting(found: Retirement) -> Iterator[str]:
+def lasting(found: GcCoordinator) -> Iterator[str]:
     """What an operator has to do about members that answer, and still hold something up."""
     for member in found["held_up_by"]:
         if member["reason"] == "disk":

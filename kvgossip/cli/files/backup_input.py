@@ -12,10 +12,10 @@ from kvgossip.cli.terminal.output import note
 from kvgossip.errors import BackupError, EncodingError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End, EndRow
+from kvgossip.model.crdt.expiry import CollectionExpiry, End
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.members import decode_member
-from kvgossip.model.ids import OF_CLIENTS, Key, Kind, is_element, kind_of, name_of, whole_of
+from kvgossip.model.ids import OF_CLIENTS, Key, Kind, collection_of, is_element, kind_of, name_of
 from kvgossip.node.membership.peer_registry import META_MEMBERS
 from kvgossip.node.read_path.view import view_of
 from kvgossip.node.write_path.clock_record import read_clock
@@ -49,11 +49,11 @@ class ValuesOf:
 
     def __call__(self, key: Key, entry: Entry) -> tuple[Value, ...]:
         """None of an end, a receipt or a row of the history, which are nobody's values."""
-        if isinstance(entry, EndRow):
+        if isinstance(entry, CollectionExpiry):
             self._whole, self._end = key, entry.end
-        if isinstance(entry, EndRow) or kind_of(key) not in OF_CLIENTS:
+        if isinstance(entry, CollectionExpiry) or kind_of(key) not in OF_CLIENTS:
             return ()
-        end = self._end if is_element(key) and whole_of(key) == self._whole else None
+        end = self._end if is_element(key) and collection_of(key) == self._whole else None
         return tuple(view_of(key, entry, "", self._now_ms, end).values)
 
 
@@ -77,7 +77,7 @@ def verify(file: IO[bytes]) -> Content:
         for key, _, entry in rows:
             if kind_of(key) is Kind.RECORD:
                 content.record_count += bool(entry.live(reader.about.taken_ms))
-            elif kind_of(key) not in OF_CLIENTS or isinstance(entry, EndRow):
+            elif kind_of(key) not in OF_CLIENTS or isinstance(entry, CollectionExpiry):
                 values_of(key, entry)
             elif not values_of(key, entry):
                 content.deleted_count += 1

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import cached_property
 
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.nodes.credentials import TOKEN_VARIABLE, Access, Names
 from kvgossip.client.nodes.node_url import NodeUrl, parse_urls, without_secrets
 
@@ -43,12 +43,12 @@ class Nodes:
         self._is_one = is_one
 
     @cached_property
-    def turn(self) -> Turn:
+    def turn(self) -> NodeOrder:
         """In which order they are asked: all clients of a command begin with the one that answered last.
 
         Raises ``SettingError`` if a URL cannot be used.
         """
-        return Turn(self._urls()[: 1 if self._is_one else None])
+        return NodeOrder(self._urls()[: 1 if self._is_one else None])
 
     def waiting(self, timeout_s: float) -> "Nodes":
         """The same nodes, with another time to wait for an answer."""

@@ -26,7 +26,7 @@ from kvgossip.cli.terminal.humanize import counted
 from kvgossip.cli.terminal.output import escape
 
 if TYPE_CHECKING:
-    from kvgossip.model.permissions import Right
+    from kvgossip.model.permissions import Permission
     from kvgossip.security.auth.accounts_file import Listed
 
 FILE = "accounts"
@@ -299,8 +299,8 @@ def _name_of(arguments: argparse.Namespace) -> str:
         raise CommandError(str(error), ExitCode.USAGE) from None
 
 
-def _rights_of(arguments: argparse.Namespace) -> "list[Right]":
-    from kvgossip.model.permissions import Act, Right
+def _rights_of(arguments: argparse.Namespace) -> "list[Permission]":
+    from kvgossip.model.permissions import Act, Permission
 
     rights = []
     for act, prefixes in ((Act.READ, arguments.read), (Act.WRITE, arguments.write)):
@@ -310,15 +310,15 @@ def _rights_of(arguments: argparse.Namespace) -> "list[Right]":
                     f"the prefix after --{act} is empty: for all keys, use --{act} without a prefix",
                     ExitCode.USAGE,
                 )
-            rights.append(Right(act, prefix or ""))
+            rights.append(Permission(act, prefix or ""))
     if arguments.observe:
-        rights.append(Right(Act.OBSERVE))
+        rights.append(Permission(Act.OBSERVE))
     if arguments.operate:
-        rights.append(Right(Act.OPERATE))
+        rights.append(Permission(Act.OPERATE))
     return list(dict.fromkeys(rights))
 
 
-def _check_adds_rights(arguments: argparse.Namespace, rights: "list[Right]") -> None:
+def _check_adds_rights(arguments: argparse.Namespace, rights: "list[Permission]") -> None:
     """What to say to those who add an account that is there."""
     name = arguments.name
     for word, is_wanted in (

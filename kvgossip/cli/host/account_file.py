@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from kvgossip.cli.terminal.exit_code import CommandError, ExitCode
 
 if TYPE_CHECKING:
-    from kvgossip.model.permissions import Right
+    from kvgossip.model.permissions import Permission
     from kvgossip.security.auth.accounts_file import Listed
 
 Edit = Callable[[str, "dict[str, Listed]"], str]
@@ -79,7 +79,7 @@ def replace_proofs(path: Path, name: str, *, old: Iterable[str], new: list[str])
     change_file(path, edit)
 
 
-def rights_told(rights: "Iterable[Right]") -> str:
+def rights_told(rights: "Iterable[Permission]") -> str:
     from kvgossip.model.permissions import Act
 
     told = [

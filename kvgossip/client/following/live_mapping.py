@@ -13,7 +13,7 @@ from kvgossip.client.errors import NoNode, NotReached, RequestError, Unavailable
 from kvgossip.client.following.change_tracker import Mirror
 from kvgossip.client.following.reconnect_policy import Reconnecting
 from kvgossip.client.following.snapshot_file import SavedCopy, read_copy, write_copy
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 
 SAVE_S = 1.0
 """The pause between two times that the file is written."""
@@ -103,7 +103,7 @@ class LiveCopy(Mapping[str, Any]):
             return problem.status != 429  # the rate limit of a proxy
         return problem is not None and not isinstance(problem, NotReached | Unavailable)
 
-    def _why_empty(self, turn: Turn) -> RequestError:
+    def _why_empty(self, turn: NodeOrder) -> RequestError:
         return self._problem or NotReached(f"{turn.first.shown}: timed out waiting for the initial keys")
 
     # -- what the stream says

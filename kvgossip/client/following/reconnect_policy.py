@@ -4,7 +4,7 @@ from typing import Any, NamedTuple
 
 from kvgossip.client.errors import Refused, RequestError
 from kvgossip.client.following.subscription import Subscription
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.nodes.node_url import NodeUrl
 
 PAUSE_S_MAX = 5.0
@@ -25,7 +25,7 @@ class Interrupted(NamedTuple):
 class Reconnecting:
     """The retry policy of one watch."""
 
-    def __init__(self, turn: Turn) -> None:
+    def __init__(self, turn: NodeOrder) -> None:
         self.has_worked = False
         """Whether a node has ever accepted the watch."""
         self._turn = turn

@@ -9,7 +9,7 @@ from kvgossip.client.fork import abandon
 from kvgossip.client.http.async_connection import AsyncConnection
 from kvgossip.client.http.connection_errors import check_is_node
 from kvgossip.client.http.failover import Asking, Attempt, Outcome, ask
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.http.request import Reply, Request
 from kvgossip.client.http.session import Session
 from kvgossip.client.nodes.credentials import Access
@@ -30,7 +30,7 @@ class _Pool:
 class AsyncAsker:
     """Requests to some nodes, one after the other until one answers."""
 
-    def __init__(self, turn: Turn, *, timeout_s: float, access: Access) -> None:
+    def __init__(self, turn: NodeOrder, *, timeout_s: float, access: Access) -> None:
         self.turn = turn
         self.timeout_s = timeout_s
         self._access = access

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from kvgossip.client.errors import NotReached, RequestError
 from kvgossip.client.http.connection_errors import ForeignResponse, TimedOut
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.http.request import Reply, Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
@@ -41,7 +41,7 @@ Outcome = Reply | RequestError
 Asking = Generator[Attempt, Outcome, Reply]
 
 
-def ask(turn: Turn, request: Request, timeout_s: float) -> Asking:
+def ask(turn: NodeOrder, request: Request, timeout_s: float) -> Asking:
     """Send a request to one node after the other until one serves it. Raises ``RequestError`` if none does.
 
     A write that a node may apply in part goes to the first one that is ready, and then to no other. A node
@@ -71,7 +71,7 @@ def first_attempt(urls: Sequence[NodeUrl], request: Request, timeout_s: float) -
 
 
 def ask_briefly(
-    turn: Turn, url: NodeUrl, request: Request, timeout_s: float
+    turn: NodeOrder, url: NodeUrl, request: Request, timeout_s: float
 ) -> Generator[Attempt, Outcome, Outcome]:
     """Send a request to one node, and wait no longer than ``CONNECT_S`` for it."""
     outcome = yield Attempt(url, request._replace(is_answered_at_once=True), min(CONNECT_S, timeout_s))
@@ -80,7 +80,7 @@ def ask_briefly(
     return outcome
 
 
-def ask_in_order(turn: Turn, urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Asking:
+def ask_in_order(turn: NodeOrder, urls: Sequence[NodeUrl], request: Request, timeout_s: float) -> Asking:
     """Like ``ask``, for a request that is not tied to a node, and with ``urls`` as the order of the nodes."""
     refusal: Reply | None = None
     errors: dict[NodeUrl, RequestError] = {}
@@ -116,13 +116,13 @@ def _is_final(reply: Reply, request: Request) -> bool:
     return not request.is_harmless and (reply.has_begun or request.is_in_parts)
 
 
-def _note_failure(turn: Turn, url: NodeUrl, error: RequestError) -> None:
+def _note_failure(turn: NodeOrder, url: NodeUrl, error: RequestError) -> None:
     if isinstance(error, TimedOut):
         turn.avoid(url)
     turn.pass_over(url)
 
 
-def _settle(turn: Turn, attempt: Attempt, error: NotReached) -> Asking:
+def _settle(turn: NodeOrder, attempt: Attempt, error: NotReached) -> Asking:
     """Find out what became of a write whose response was lost, if that is safe. Else raise ``NotReached``."""
     request = attempt.request
     if request.idempotency_key is not None:
@@ -134,7 +134,7 @@ def _settle(turn: Turn, attempt: Attempt, error: NotReached) -> Asking:
     raise _unknown_outcome(error, request)
 
 
-def _ask_again(turn: Turn, attempt: Attempt) -> Generator[Attempt, Outcome, Reply | NotReached | None]:
+def _ask_again(turn: NodeOrder, attempt: Attempt) -> Generator[Attempt, Outcome, Reply | NotReached | None]:
     """Repeat a named increment at its node. None if nothing listens there, so that others may take over."""
     outcome = yield attempt
     if isinstance(outcome, Reply):

@@ -17,7 +17,7 @@ PIN_S = 60.0
 PINS_MAX = 4_096
 
 
-class Turn:
+class NodeOrder:
     """Some nodes, beginning with the one that answered last."""
 
     def __init__(self, urls: Sequence[NodeUrl]) -> None:

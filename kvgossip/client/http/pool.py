@@ -13,7 +13,7 @@ from kvgossip.client.fork import abandon
 from kvgossip.client.http.connection import Connection
 from kvgossip.client.http.connection_errors import check_is_node
 from kvgossip.client.http.failover import Asking, Outcome, ask, first_attempt
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.http.request import Reply, Request
 from kvgossip.client.nodes.credentials import Access
 from kvgossip.client.nodes.node_url import NodeUrl
@@ -28,7 +28,7 @@ KEPT_MAX = 64
 class Asker:
     """Requests to some nodes, one after the other until one answers."""
 
-    def __init__(self, turn: Turn, *, timeout_s: float, access: Access) -> None:
+    def __init__(self, turn: NodeOrder, *, timeout_s: float, access: Access) -> None:
         self.turn = turn
         self.timeout_s = timeout_s
         self.access = access

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from kvgossip.client.http.failover import Asking, Attempt, Outcome, ask, ask_briefly, ask_in_order
-from kvgossip.client.http.node_order import Turn
+from kvgossip.client.http.node_order import NodeOrder
 from kvgossip.client.http.request import Reply, Request
 from kvgossip.client.nodes.node_url import NodeUrl
 
@@ -89,7 +89,7 @@ class Session:
 
     def ask(
         self,
-        turn: Turn,
+        turn: NodeOrder,
         request: Request,
         timeout_s: float,
         begun: tuple[Snapshot, Sequence[NodeUrl]] | None = None,
@@ -158,7 +158,7 @@ def _distinct(tokens: _Tokens) -> list[str]:
     return list(dict.fromkeys(tokens.values()))[-TOKENS_MAX:]
 
 
-def _find_current_node(turn: Turn, session: str, timeout_s: float) -> Generator[Attempt, Outcome, bool]:
+def _find_current_node(turn: NodeOrder, session: str, timeout_s: float) -> Generator[Attempt, Outcome, bool]:
     """Make a node that has all of a session the first one. False if no other node that answers has."""
     for url in turn.order()[1:]:
         if not turn.is_avoided(url):

@@ -26,19 +26,19 @@ from kvgossip.model.ids import ReplicaId
 
 
 @dataclass(frozen=True, slots=True)
-class Cover:
+class VersionVector:
     """An immutable set of dots of one key."""
 
     runs: Mapping[ReplicaId, Runs] = field(default_factory=dict)
 
     @staticmethod
-    def up_to(dots: Iterable[Dot]) -> "Cover":
+    def up_to(dots: Iterable[Dot]) -> "VersionVector":
         """The vector that covers, for each replica, all dots up to the greatest one in ``dots``."""
         counters: dict[ReplicaId, int] = {}
         for replica, counter in dots:
             if counters.get(replica, 0) < counter:
                 counters[replica] = counter
-        return Cover({replica: ((1, counter),) for replica, counter in counters.items()})
+        return VersionVector({replica: ((1, counter),) for replica, counter in counters.items()})
 
     def __bool__(self) -> bool:
         return bool(self.runs)
@@ -64,7 +64,7 @@ class Cover:
         runs = self.runs.get(dot[0])
         return runs is not None and holds(runs, dot[1])
 
-    def includes(self, other: "Cover") -> bool:
+    def includes(self, other: "VersionVector") -> bool:
         """True if this covers every dot that ``other`` covers."""
         return all(holds_all(self.runs.get(replica, ()), runs) for replica, runs in other.runs.items())
 
@@ -77,7 +77,7 @@ class Cover:
         """The last dot of each run: the only one in a run that is certainly a write of this key."""
         return [Dot(replica, last) for replica, runs in self.runs.items() for _, last in runs]
 
-    def join(self, other: "Cover") -> "Cover":
+    def join(self, other: "VersionVector") -> "VersionVector":
         """The dots of both; the same object if ``other`` brings nothing."""
         changed: dict[ReplicaId, Runs] = {}
         for replica, theirs in other.runs.items():
@@ -86,20 +86,20 @@ class Cover:
                 joined = united(mine, theirs)
                 if joined != mine:
                     changed[replica] = joined
-        return Cover({**self.runs, **changed}) if changed else self
+        return VersionVector({**self.runs, **changed}) if changed else self
 
-    def with_run(self, replica: ReplicaId, first: int, last: int) -> "Cover":
+    def with_run(self, replica: ReplicaId, first: int, last: int) -> "VersionVector":
         """This cover with the dots of ``replica`` from ``first`` to ``last`` added."""
-        return Cover({**self.runs, replica: extended(self.runs.get(replica, ()), first, last)})
+        return VersionVector({**self.runs, replica: extended(self.runs.get(replica, ()), first, last)})
 
-    def with_dots(self, dots: Iterable[Dot]) -> "Cover":
+    def with_dots(self, dots: Iterable[Dot]) -> "VersionVector":
         """This cover with ``dots`` added, but not the dots below them."""
         cover = self
         for replica, counter in dots:
             cover = cover.with_run(replica, counter, counter)
         return cover
 
-    def bounded(self, cloud_runs_max: int, *, newest_of: ReplicaId) -> "Cover":
+    def bounded(self, cloud_runs_max: int, *, newest_of: ReplicaId) -> "VersionVector":
         """This cover with at most ``cloud_runs_max`` runs in its cloud.
 
         The lowest runs are dropped, but never the newest run of the replica ``newest_of``.
@@ -114,7 +114,7 @@ class Cover:
             replica: tuple(run for run in runs if (replica, *run) not in dropped)
             for replica, runs in self.runs.items()
         }
-        return Cover({replica: runs for replica, runs in kept.items() if runs})
+        return VersionVector({replica: runs for replica, runs in kept.items() if runs})
 
     def check_invariants(self) -> None:
         for runs in self.runs.values():

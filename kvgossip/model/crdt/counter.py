@@ -15,11 +15,11 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter_shards import Tally, dead_tally, merge_tallies, worth_of
 from kvgossip.model.crdt.expiry import End, merge_ends
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 
-Plain = KvEntry | MvEntry
+Plain = LwwRegister | MvRegister
 ELEMENT_TYPE = "application/json"
 NUMBER_MAX = (1 << 59) - 1
 """So the sum of 16 writers fits into 64 bits."""
@@ -29,7 +29,7 @@ _WHOLE_NUMBER = re.compile(rb"\s*([+-]?[0-9]{1,18})\s*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
-class CountedEntry:
+class CounterEntry:
     """``plain`` is None if nobody has written a value."""
 
     plain: Plain | None
@@ -79,41 +79,41 @@ class CountedEntry:
     def last_write(self) -> tuple[Dot, Stamp]:
         """The write that was made last, renewals aside."""
         writes = [(part.stamp, part.dot) for part in self.parts]
-        if isinstance(self.plain, KvEntry):
+        if isinstance(self.plain, LwwRegister):
             writes.append((self.plain.stamp, self.plain.dot))
         elif self.plain is not None:
             writes += [(sibling.stamp, sibling.dot) for sibling in self.plain.siblings]
         stamp, dot = max(writes) if writes or self.end is None else (self.end.stamp, self.end.dot)
         return dot, stamp
 
-    def merge(self, other: "CountedEntry") -> "CountedEntry":
+    def merge(self, other: "CounterEntry") -> "CounterEntry":
         """The join; ``self`` if ``other`` brings nothing."""
         plain = _merge_plain(self.plain, other.plain)
         parts, end = merge_tallies(self.parts, other.parts), merge_ends(self.end, other.end)
         if plain is self.plain and parts is self.parts and end == self.end:
             return self
-        return CountedEntry(plain, parts, end)
+        return CounterEntry(plain, parts, end)
 
-    def husked(self, expired_ms: int) -> "CountedEntry":
+    def after_expiry(self, expired_ms: int) -> "CounterEntry":
         """This entry without values that had expired by ``expired_ms``; the same object if there are none."""
-        plain = None if self.plain is None else self.plain.husked(expired_ms)
-        return self if plain is self.plain else CountedEntry(plain, self.parts, self.end)
+        plain = None if self.plain is None else self.plain.after_expiry(expired_ms)
+        return self if plain is self.plain else CounterEntry(plain, self.parts, self.end)
 
-    def closed(self, cut: Stamp) -> "CountedEntry":
+    def closed(self, cut: Stamp) -> "CounterEntry":
         """This field without what was written before ``cut``, as if that had been deleted; the same object if
         there is nothing."""
-        assert not isinstance(self.plain, KvEntry), "a key is in no set or map"
+        assert not isinstance(self.plain, LwwRegister), "a key is in no set or map"
         plain = None if self.plain is None else self.plain.closed(cut)
         parts = dead_tally(self.parts, before=cut)
         is_same = plain is self.plain and parts is self.parts
-        return self if is_same else CountedEntry(plain, parts, self.end)
+        return self if is_same else CounterEntry(plain, parts, self.end)
 
-    def unrenewed(self) -> "Plain | CountedEntry":
+    def unrenewed(self) -> "Plain | CounterEntry":
         """This entry without its end, and without the renewal of its value."""
         plain = None if self.plain is None else self.plain.unrenewed()
         if plain is not None and not self.parts:
             return plain
-        return self if plain is self.plain and not self.end else CountedEntry(plain, self.parts, None)
+        return self if plain is self.plain and not self.end else CounterEntry(plain, self.parts, None)
 
     def version(self, name: str, wall_ms: int) -> str:
         """The version that a read at ``wall_ms`` sees. ``name`` is that of the entry's bytes, which stay as
@@ -129,37 +129,37 @@ class CountedEntry:
         assert all(part.reset <= part.last for part in self.parts)
 
     def _renewals(self) -> tuple[Dot, ...]:
-        touch = self.plain.touch if isinstance(self.plain, KvEntry) else None
+        touch = self.plain.touch if isinstance(self.plain, LwwRegister) else None
         found = () if touch is None else (touch.dot,)
         return found if self.end is None else (*found, self.end.dot)
 
 
-NOTHING = CountedEntry(None, (), None)
+NOTHING = CounterEntry(None, (), None)
 """What a node holds of a key that it does not know. Not to be stored."""
 
 
-def as_counted(entry: Plain | CountedEntry) -> CountedEntry:
+def as_counter(entry: Plain | CounterEntry) -> CounterEntry:
     """The three things of any entry. Not to be stored: a plain one stays plain."""
-    return entry if isinstance(entry, CountedEntry) else CountedEntry(entry, (), None)
+    return entry if isinstance(entry, CounterEntry) else CounterEntry(entry, (), None)
 
 
-def merge_counted(mine: Plain | CountedEntry, theirs: Plain | CountedEntry) -> Plain | CountedEntry:
+def merge_counted(mine: Plain | CounterEntry, theirs: Plain | CounterEntry) -> Plain | CounterEntry:
     """The join of two entries of which at least one is counted; ``mine`` if ``theirs`` brings nothing."""
-    whole = as_counted(mine)
-    merged = whole.merge(as_counted(theirs))
+    whole = as_counter(mine)
+    merged = whole.merge(as_counter(theirs))
     return mine if merged is whole else merged
 
 
-def shown_value(entry: Plain | CountedEntry | None, wall_ms: int, *, cut: Stamp = STAMP_ZERO) -> Value | None:
+def shown_value(entry: Plain | CounterEntry | None, wall_ms: int, *, cut: Stamp = STAMP_ZERO) -> Value | None:
     """The one value that a read at ``wall_ms`` sees: of several in a field the latest.
 
     ``cut``: what was written before it is over, as the set or map has ended.
     """
     if entry is None:
         return None
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         return entry.live(wall_ms)
-    if isinstance(entry, MvEntry):
+    if isinstance(entry, MvRegister):
         latest = latest_sibling(entry, wall_ms, cut=cut)
         return None if latest is None else latest.value
     base, end = shown_value(entry.plain, wall_ms, cut=cut), entry.end
@@ -178,7 +178,7 @@ def shown_value(entry: Plain | CountedEntry | None, wall_ms: int, *, cut: Stamp 
     return Value(body, first.content_type or NUMBER_TYPE, min(times, default=0))
 
 
-def shown_element(entry: Plain | CountedEntry, wall_ms: int, *, end: End | None) -> Value | None:
+def shown_element(entry: Plain | CounterEntry, wall_ms: int, *, end: End | None) -> Value | None:
     """The same for an element of a set or map with this ``end``: the earlier one of both ends counts.
 
     What was added up is JSON there, so that it comes back as a number.
@@ -188,11 +188,11 @@ def shown_element(entry: Plain | CountedEntry, wall_ms: int, *, end: End | None)
         return None
     if end is not None and end.at_ms > wall_ms and not 0 < value.expires_ms < end.at_ms:
         value = value._replace(expires_ms=end.at_ms)
-    is_sum = isinstance(entry, CountedEntry) and any(not part.is_dead for part in entry.parts)
+    is_sum = isinstance(entry, CounterEntry) and any(not part.is_dead for part in entry.parts)
     return value._replace(content_type=ELEMENT_TYPE) if is_sum else value
 
 
-def latest_sibling(entry: MvEntry, wall_ms: int, *, cut: Stamp = STAMP_ZERO) -> Sibling | None:
+def latest_sibling(entry: MvRegister, wall_ms: int, *, cut: Stamp = STAMP_ZERO) -> Sibling | None:
     """The live value that was written last and not before ``cut``, with its write."""
     live = [
         sibling
@@ -215,8 +215,8 @@ def _is_empty(plain: Plain | None) -> bool:
 def _merge_plain(mine: Plain | None, theirs: Plain | None) -> Plain | None:
     if mine is None or theirs is None:
         return mine or theirs
-    if isinstance(mine, KvEntry):
-        assert isinstance(theirs, KvEntry)  # the kind is part of the key
+    if isinstance(mine, LwwRegister):
+        assert isinstance(theirs, LwwRegister)  # the kind is part of the key
         return mine.merge(theirs)
-    assert isinstance(theirs, MvEntry)
+    assert isinstance(theirs, MvRegister)
     return mine.merge(theirs)

@@ -5,13 +5,13 @@ bytes in ``encoding.py``. Above this layer local writes (``node/write_path/``), 
 to know it; stores and protocols do not.
 """
 
-from kvgossip.model.crdt.counter import CountedEntry, merge_counted
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.counter import CounterEntry, merge_counted
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 
-Entry = KvEntry | MvEntry | CountedEntry | EndRow
+Entry = LwwRegister | MvRegister | CounterEntry | CollectionExpiry
 
 
 def merge_entries(mine: Entry | None, theirs: Entry) -> Entry:
@@ -21,14 +21,14 @@ def merge_entries(mine: Entry | None, theirs: Entry) -> Entry:
     """
     if mine is None:
         return theirs
-    if isinstance(mine, KvEntry) and isinstance(theirs, KvEntry):
+    if isinstance(mine, LwwRegister) and isinstance(theirs, LwwRegister):
         return mine.merge(theirs)
-    if isinstance(mine, MvEntry) and isinstance(theirs, MvEntry):
+    if isinstance(mine, MvRegister) and isinstance(theirs, MvRegister):
         return mine.merge(theirs)
-    if isinstance(mine, EndRow):
-        assert isinstance(theirs, EndRow)  # the key tells what is a whole
+    if isinstance(mine, CollectionExpiry):
+        assert isinstance(theirs, CollectionExpiry)  # the key tells what is a whole
         return mine.merge(theirs)
-    assert not isinstance(theirs, EndRow)
+    assert not isinstance(theirs, CollectionExpiry)
     return merge_counted(mine, theirs)
 
 
@@ -44,6 +44,6 @@ def live_values(entry: Entry, wall_ms: int) -> tuple[Value, ...]:
 
 def is_renewal(mine: Entry | None, merged: Entry) -> bool:
     """True if ``merged`` took the place of ``mine``, and nothing has changed but when the value expires."""
-    if mine is None or isinstance(merged, MvEntry | EndRow):
+    if mine is None or isinstance(merged, MvRegister | CollectionExpiry):
         return False
     return mine.unrenewed() == merged.unrenewed()

@@ -74,7 +74,7 @@ def is_passed(end: End | None, stamp: Stamp, wall_ms: int) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class EndRow:
+class CollectionExpiry:
     """An entry that has an end and no value."""
 
     end: End
@@ -104,19 +104,19 @@ class EndRow:
         """The writes that a node may count as seen because it holds this entry."""
         return self.dots()
 
-    def merge(self, other: "EndRow") -> "EndRow":
+    def merge(self, other: "CollectionExpiry") -> "CollectionExpiry":
         """The join; ``self`` if ``other`` brings nothing."""
         end = merge_ends(self.end, other.end)
-        return self if end is None or end == self.end else EndRow(end)
+        return self if end is None or end == self.end else CollectionExpiry(end)
 
     def live(self, wall_ms: int) -> None:
         """A read sees no value here."""
 
-    def husked(self, expired_ms: int) -> "EndRow":
+    def after_expiry(self, expired_ms: int) -> "CollectionExpiry":
         """There is no value to lose."""
         return self
 
-    def unrenewed(self) -> "EndRow":
+    def unrenewed(self) -> "CollectionExpiry":
         return self
 
     def version(self, name: str, wall_ms: int) -> str:

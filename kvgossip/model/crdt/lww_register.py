@@ -25,7 +25,7 @@ class Touch(NamedTuple):
     """When the value would expire without it: as it was written. 0 for never, and once the value is gone."""
 
 
-class KvEntry(NamedTuple):
+class LwwRegister(NamedTuple):
     """One write of a key; ``value`` is None in a tombstone.
 
     A named tuple, like its parts: every read of a key makes one, and a frozen dataclass takes twice as long.
@@ -58,7 +58,7 @@ class KvEntry(NamedTuple):
         """The writes that a node may count as seen because it holds this entry."""
         return self.dots()
 
-    def merge(self, other: "KvEntry") -> "KvEntry":
+    def merge(self, other: "LwwRegister") -> "LwwRegister":
         """The later of two entries; ``self`` if they are equal."""
         if other.stamp != self.stamp:  # decides nearly always, at a tenth of the cost of ``_rank``
             return other if other.stamp > self.stamp else self
@@ -68,7 +68,7 @@ class KvEntry(NamedTuple):
         """The value that a read at ``wall_ms`` sees."""
         return None if self.value is None or self.value.is_expired(wall_ms) else self.value
 
-    def husked(self, expired_ms: int) -> "KvEntry":
+    def after_expiry(self, expired_ms: int) -> "LwwRegister":
         """This entry without a value that had expired by ``expired_ms``; the same object if there is none.
 
         Dot and stamp stay. A merge puts such a *husk* above the value, so every node may make it by itself.
@@ -77,26 +77,26 @@ class KvEntry(NamedTuple):
             return self
         return self.without_value()
 
-    def without_value(self) -> "KvEntry":
+    def without_value(self) -> "LwwRegister":
         """The same write and touch, as a tombstone."""
         touch = None if self.touch is None else self.touch._replace(written_ms=0)
-        return KvEntry(self.dot, self.stamp, None, touch)
+        return LwwRegister(self.dot, self.stamp, None, touch)
 
-    def touched(self, dot: Dot, stamp: Stamp, expires_ms: int) -> "KvEntry":
+    def touched(self, dot: Dot, stamp: Stamp, expires_ms: int) -> "LwwRegister":
         """This value with another expiry, 0 for never."""
         assert self.value is not None
         written_ms = self.value.expires_ms if self.touch is None else self.touch.written_ms
         value = self.value._replace(expires_ms=expires_ms)
-        return KvEntry(self.dot, self.stamp, value, Touch(dot, stamp, written_ms))
+        return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, written_ms))
 
-    def unrenewed(self) -> "KvEntry":
+    def unrenewed(self) -> "LwwRegister":
         """This entry as it was written."""
         if self.touch is None:
             return self
         value = self.value
         if value is not None:
             value = value._replace(expires_ms=self.touch.written_ms)
-        return KvEntry(self.dot, self.stamp, value)
+        return LwwRegister(self.dot, self.stamp, value)
 
     def version(self, name: str, wall_ms: int) -> str:
         """The version that a read at ``wall_ms`` sees: always ``name``, the version of the entry's bytes."""

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 
 
@@ -35,7 +35,7 @@ class Sibling:
     stamp: Stamp
     value: Value | None
 
-    def husked(self, expired_ms: int) -> "Sibling":
+    def after_expiry(self, expired_ms: int) -> "Sibling":
         """This sibling, as a delete if its value had expired by ``expired_ms``."""
         is_expired = self.value is not None and self.value.is_expired(expired_ms)
         return Sibling(self.dot, self.stamp, None) if is_expired else self
@@ -45,10 +45,10 @@ class Sibling:
 
 
 @dataclass(frozen=True, slots=True)
-class MvEntry:
+class MvRegister:
     """All that a node knows of one key."""
 
-    cover: Cover
+    cover: VersionVector
     siblings: tuple[Sibling, ...]
 
     @property
@@ -92,7 +92,7 @@ class MvEntry:
         are_expired = [s.value.is_expired(wall_ms) for s in self.siblings if s.value is not None]
         return name if all(are_expired) or not any(are_expired) else f"{name}-{sum(are_expired)}"
 
-    def merge(self, other: "MvEntry") -> "MvEntry":
+    def merge(self, other: "MvRegister") -> "MvRegister":
         """Keep what neither side has superseded; ``self`` if ``other`` brings nothing."""
         mine = {sibling.dot: sibling for sibling in self.siblings}
         theirs = {sibling.dot: sibling for sibling in other.siblings}
@@ -106,15 +106,15 @@ class MvEntry:
                 kept.append(sibling)
         kept += [s for dot, s in theirs.items() if dot not in mine and not self.cover.covers(dot)]
         kept.sort(key=lambda sibling: sibling.dot)
-        merged = MvEntry(self.cover.join(other.cover), tuple(kept))
+        merged = MvRegister(self.cover.join(other.cover), tuple(kept))
         return self if merged == self else merged
 
-    def without_expired(self, wall_ms: int) -> "MvEntry":
+    def without_expired(self, wall_ms: int) -> "MvRegister":
         """This entry with its expired values superseded."""
         kept = tuple(s for s in self.siblings if s.value is None or not s.value.is_expired(wall_ms))
-        return MvEntry(self.cover, kept)
+        return MvRegister(self.cover, kept)
 
-    def husked(self, expired_ms: int) -> "MvEntry":
+    def after_expiry(self, expired_ms: int) -> "MvRegister":
         """This entry without the values that had expired by ``expired_ms``; the same object if there are
         none.
 
@@ -123,17 +123,17 @@ class MvEntry:
         """
         if not any(s.value is not None and s.value.is_expired(expired_ms) for s in self.siblings):
             return self
-        return MvEntry(self.cover, tuple(sibling.husked(expired_ms) for sibling in self.siblings))
+        return MvRegister(self.cover, tuple(sibling.after_expiry(expired_ms) for sibling in self.siblings))
 
-    def closed(self, cut: Stamp) -> "MvEntry":
+    def closed(self, cut: Stamp) -> "MvRegister":
         """This entry without the values that were written before ``cut``, as if each had been deleted; the
         same object if there are none."""
         if not any(s.value is not None and s.stamp < cut for s in self.siblings):
             return self
         siblings = (Sibling(s.dot, s.stamp, None) if s.stamp < cut else s for s in self.siblings)
-        return MvEntry(self.cover, tuple(siblings))
+        return MvRegister(self.cover, tuple(siblings))
 
-    def unrenewed(self) -> "MvEntry":
+    def unrenewed(self) -> "MvRegister":
         """This entry as it was written: nothing renews it."""
         return self
 
@@ -144,8 +144,8 @@ class MvEntry:
         assert list(self.siblings) == sorted(self.siblings, key=lambda sibling: sibling.dot)
 
 
-NOTHING_SEEN = Cover()
-_NEW = MvEntry(NOTHING_SEEN, ())
+NOTHING_SEEN = VersionVector()
+_NEW = MvRegister(NOTHING_SEEN, ())
 CONTEXT_RUNS_MAX = 32
 """Runs in the cloud of an answer's context, of 24 bytes each. This node has already replaced the writes that
 are left out. At worst a node that lags shows an old value of the client beside its new one, until the two
@@ -153,8 +153,8 @@ nodes have synchronized."""
 
 
 def find_repeated(
-    entry: MvEntry | None, context: Cover | None, value: Value | None
-) -> tuple[Sibling, Cover] | None:
+    entry: MvRegister | None, context: VersionVector | None, value: Value | None
+) -> tuple[Sibling, VersionVector] | None:
     """Find the sibling that an equal write left here, if this write would change nothing.
 
     Returns it with the cover for the client's next context, or None if the write must be carried out. Proxies
@@ -176,7 +176,9 @@ def find_repeated(
     return None
 
 
-def write_mv(current: MvEntry | None, context: Cover | None, written: Sibling) -> tuple[MvEntry, Cover]:
+def write_mv(
+    current: MvRegister | None, context: VersionVector | None, written: Sibling
+) -> tuple[MvRegister, VersionVector]:
     """The entry after a local write, and the cover for the client's next context.
 
     ``context`` is what the client had seen before. It can be ahead of ``current``, because clients move
@@ -199,7 +201,7 @@ def write_mv(current: MvEntry | None, context: Cover | None, written: Sibling) -
     assert first <= counter, "a dot that its own writer has covered already"
     # The entry has the effect of all earlier dots of its writer, also if it has forgotten them.
     cover = old.cover.join(context).with_run(replica, 1, counter)
-    entry = MvEntry(cover, tuple(sorted([*left, written], key=lambda sibling: sibling.dot)))
+    entry = MvRegister(cover, tuple(sorted([*left, written], key=lambda sibling: sibling.dot)))
     if not left:
         return entry, cover
     shown = context.with_dots(sibling.dot for sibling in replaced).with_run(replica, first, counter)

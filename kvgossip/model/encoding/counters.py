@@ -10,9 +10,9 @@ import struct
 from collections.abc import Callable
 
 from kvgossip.config import STAMP_MS_MAX
-from kvgossip.model.crdt.counter import CountedEntry, Plain
+from kvgossip.model.crdt.counter import CounterEntry, Plain
 from kvgossip.model.crdt.counter_shards import Part
-from kvgossip.model.crdt.expiry import End, EndRow
+from kvgossip.model.crdt.expiry import CollectionExpiry, End
 from kvgossip.model.encoding.registers import ascending, checked_dot, checked_stamp, require, require_format
 from kvgossip.model.ids import ReplicaId
 
@@ -25,14 +25,14 @@ _PART = struct.Struct(">QQqQQq")
 _U32 = struct.Struct(">I")
 
 
-def encode_counted(entry: CountedEntry, encode_plain: Callable[[Plain], bytes]) -> bytes:
+def encode_counted(entry: CounterEntry, encode_plain: Callable[[Plain], bytes]) -> bytes:
     end, plain = entry.end, entry.plain
     head = bytes([COUNTED_FORMAT, end is not None]) + (b"" if end is None else _encode_end(end))
     parts = [_PART.pack(*part) for part in entry.parts]
     return b"".join([head, _U32.pack(len(parts)), *parts, b"" if plain is None else encode_plain(plain)])
 
 
-def decode_counted(data: bytes, decode_plain: Callable[[bytes], Plain]) -> CountedEntry:
+def decode_counted(data: bytes, decode_plain: Callable[[bytes], Plain]) -> CounterEntry:
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
     require(data[1] <= _HAS_END, "unknown flags")
     end, start = (_decode_end(data, 2), 2 + _END.size) if data[1] else (None, 2)
@@ -43,18 +43,18 @@ def decode_counted(data: bytes, decode_plain: Callable[[bytes], Plain]) -> Count
     parts = tuple(_checked_part(*fields) for fields in _PART.iter_unpack(data[start:stop]))
     require(bool(parts) or end is not None, "a plain entry is encoded as a counted one")
     require(ascending([part.writer for part in parts]), "the tally is not in order of writer")
-    return CountedEntry(decode_plain(data[stop:]) if stop < len(data) else None, parts, end)
+    return CounterEntry(decode_plain(data[stop:]) if stop < len(data) else None, parts, end)
 
 
-def encode_end_row(row: EndRow) -> bytes:
+def encode_end_row(row: CollectionExpiry) -> bytes:
     return bytes([END_ROW_FORMAT]) + _encode_end(row.end)
 
 
-def decode_end_row(data: bytes) -> EndRow:
+def decode_end_row(data: bytes) -> CollectionExpiry:
     """Raises ``EncodingError``, ``struct.error`` or ``IndexError``."""
     require_format(data[0], END_ROW_FORMAT, "end")
     require(len(data) == 1 + _END.size, "bytes follow the end")
-    return EndRow(_decode_end(data, 1))
+    return CollectionExpiry(_decode_end(data, 1))
 
 
 def _encode_end(end: End) -> bytes:

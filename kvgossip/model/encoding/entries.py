@@ -25,10 +25,10 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.intervals import Runs
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.counter import CountedEntry, Plain
+from kvgossip.model.crdt.counter import CounterEntry, Plain
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.counters import (
     COUNTED_FORMAT,
     decode_counted,
@@ -59,11 +59,11 @@ _U32 = struct.Struct(">I")
 
 def encode_entry(entry: Entry) -> bytes:
     """The canonical bytes of any entry."""
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         return encode_kv(entry)
-    if isinstance(entry, CountedEntry):
+    if isinstance(entry, CounterEntry):
         return encode_counted(entry, _encode_plain)
-    return encode_end_row(entry) if isinstance(entry, EndRow) else encode_mv(entry)
+    return encode_end_row(entry) if isinstance(entry, CollectionExpiry) else encode_mv(entry)
 
 
 def decode_entry(key: Key, data: bytes) -> Entry:
@@ -118,7 +118,7 @@ def decode_clock(data: bytes) -> NodeClock:
 
 
 def _encode_plain(entry: Plain) -> bytes:
-    return encode_kv(entry) if isinstance(entry, KvEntry) else encode_mv(entry)
+    return encode_kv(entry) if isinstance(entry, LwwRegister) else encode_mv(entry)
 
 
 _PLAIN_DECODERS: dict[int, Callable[[bytes], Plain]] = {

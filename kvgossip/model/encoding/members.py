@@ -11,7 +11,7 @@ import struct
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.model.member import TAGS_MAX, Member, MemberRow, MemberState, Standing
+from kvgossip.model.member import TAGS_MAX, Member, MemberClaim, MemberRow, MemberState
 
 MEMBER_FORMAT = 2
 
@@ -72,7 +72,7 @@ def _decode(data: bytes) -> MemberRow:
         wire,
         tuple(zip(tag_texts[::2], tag_texts[1::2], strict=True)),
     )
-    standing = Standing(Generation(generation), incarnation, MemberState(state))
+    standing = MemberClaim(Generation(generation), incarnation, MemberState(state))
     member.check()
     standing.check()
     return MemberRow(member, standing, since)

@@ -8,9 +8,9 @@ from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp
 from kvgossip.model.causality.intervals import Runs
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.lww_register import KvEntry, Touch
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.lww_register import LwwRegister, Touch
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.ids import ReplicaId
 
@@ -38,7 +38,7 @@ _LASTING = bytes([ENTRY_FORMAT, 0])
 # -- kv --------------------------------------------------------------------------------------------------
 
 
-def encode_kv(entry: KvEntry) -> bytes:
+def encode_kv(entry: LwwRegister) -> bytes:
     value, dot, touch = entry.value, entry.dot, entry.touch
     if touch is not None:
         return _encode_touched(entry, touch)
@@ -50,7 +50,7 @@ def encode_kv(entry: KvEntry) -> bytes:
     return head + _encode_attributes(value) + value.body
 
 
-def _encode_touched(entry: KvEntry, touch: Touch) -> bytes:
+def _encode_touched(entry: LwwRegister, touch: Touch) -> bytes:
     """The value as it was written, with the touch before its content type."""
     value, dot = entry.value, entry.dot
     expires = b"" if not touch.written_ms else _U64.pack(touch.written_ms)
@@ -62,7 +62,7 @@ def _encode_touched(entry: KvEntry, touch: Touch) -> bytes:
     return head + expires + touched + rest
 
 
-def decode_kv(data: bytes) -> KvEntry:
+def decode_kv(data: bytes) -> LwwRegister:
     version, flags, stamp, replica, counter = _KV_HEAD.unpack_from(data)
     if version != ENTRY_FORMAT or not replica or not counter or stamp > STAMP_MAX:
         require_format(version, ENTRY_FORMAT, "entry")
@@ -71,14 +71,14 @@ def decode_kv(data: bytes) -> KvEntry:
     dot = _new(Dot, (replica, counter))
     end = _KV_HEAD.size
     if flags == 0 and data[end] == 0:  # neither expiry nor content type, as in most values
-        return _new(KvEntry, (dot, stamp, _new(Value, (data[end + 1 :], "", 0)), None))
+        return _new(LwwRegister, (dot, stamp, _new(Value, (data[end + 1 :], "", 0)), None))
     if flags == TOMBSTONE_FLAG:
         require(len(data) == end, "bytes follow a tombstone")
-        return KvEntry(dot, stamp, None)
+        return LwwRegister(dot, stamp, None)
     if flags & TOUCH_FLAG:
-        return _decode_touched(data, flags & ~TOUCH_FLAG, KvEntry(dot, stamp, None), end)
+        return _decode_touched(data, flags & ~TOUCH_FLAG, LwwRegister(dot, stamp, None), end)
     content_type, expires_ms, end = _decode_attributes(data, flags, end)
-    return _new(KvEntry, (dot, stamp, _new(Value, (data[end:], content_type, expires_ms)), None))
+    return _new(LwwRegister, (dot, stamp, _new(Value, (data[end:], content_type, expires_ms)), None))
 
 
 def peek_lasting(data: bytes) -> Stamp | None:
@@ -90,7 +90,7 @@ def peek_lasting(data: bytes) -> Stamp | None:
     return stamp
 
 
-def _decode_touched(data: bytes, flags: int, entry: KvEntry, start: int) -> KvEntry:
+def _decode_touched(data: bytes, flags: int, entry: LwwRegister, start: int) -> LwwRegister:
     require(flags in (0, TOMBSTONE_FLAG, _EXPIRES), "unknown flags")
     written_ms, end = _decode_expiry(data, start) if flags == _EXPIRES else (0, start)
     stamp, writer, counter, renewed_ms = _TOUCH_BYTES.unpack_from(data, end)
@@ -101,13 +101,13 @@ def _decode_touched(data: bytes, flags: int, entry: KvEntry, start: int) -> KvEn
         require(len(data) == end and not renewed_ms, "bytes follow a tombstone, or it expires")
         return entry._replace(touch=touch)
     content_type, end = _decode_type(data, end)
-    return KvEntry(entry.dot, entry.stamp, Value(data[end:], content_type, renewed_ms), touch)
+    return LwwRegister(entry.dot, entry.stamp, Value(data[end:], content_type, renewed_ms), touch)
 
 
 # -- mv --------------------------------------------------------------------------------------------------
 
 
-def encode_mv(entry: MvEntry) -> bytes:
+def encode_mv(entry: MvRegister) -> bytes:
     vector, cloud = entry.cover.vector, entry.cover.cloud
     parts = [bytes([CLOUD_FORMAT if cloud else ENTRY_FORMAT]), _U32.pack(len(vector))]
     parts += [_DOT.pack(*dot) for dot in vector]
@@ -124,7 +124,7 @@ def encode_mv(entry: MvEntry) -> bytes:
     return b"".join(parts)
 
 
-def decode_mv(data: bytes) -> MvEntry:
+def decode_mv(data: bytes) -> MvRegister:
     if data[0] != CLOUD_FORMAT:
         require_format(data[0], ENTRY_FORMAT, "entry")
     (count,) = _U32.unpack_from(data, 1)
@@ -146,7 +146,7 @@ def decode_mv(data: bytes) -> MvEntry:
     require(ascending([sibling.dot for sibling in siblings]), "siblings are not in order of dot")
     counters = dict(dots)
     require(all(counters.get(r, 0) >= c for r, c in (s.dot for s in siblings)), "a sibling above the vector")
-    return MvEntry(Cover(runs), tuple(siblings))
+    return MvRegister(VersionVector(runs), tuple(siblings))
 
 
 def _decode_cloud(data: bytes, start: int, runs: dict[ReplicaId, Runs]) -> int:
@@ -190,14 +190,14 @@ def peek_sibling(data: bytes) -> tuple[Dot, Stamp, bool] | None:
     return None if flags == _EXPIRES else (_new(Dot, (writer, counter)), stamp, not flags)
 
 
-def removed_element(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvEntry, bytes]:
+def removed_element(data: bytes, dot: Dot, stamp: Stamp) -> tuple[MvRegister, bytes]:
     """The tombstone of an element that ``peek_sibling`` can read, and its bytes, without decoding it."""
     vector = dict(_DOT.iter_unpack(data[5 : 5 + _DOT.size * int.from_bytes(data[1:5], "big")]))
     vector[dot.writer] = dot.counter
-    cover = Cover({writer: ((1, counter),) for writer, counter in vector.items()})
+    cover = VersionVector({writer: ((1, counter),) for writer, counter in vector.items()})
     packed = b"".join([_DOT.pack(*last) for last in sorted(vector.items())])
     sibling = _MV_SIBLING.pack(*dot, stamp, TOMBSTONE_FLAG)
-    return MvEntry(cover, (Sibling(dot, stamp, None),)), data[:1] + _U32.pack(
+    return MvRegister(cover, (Sibling(dot, stamp, None),)), data[:1] + _U32.pack(
         len(vector)
     ) + packed + _ONE + sibling
 

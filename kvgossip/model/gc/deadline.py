@@ -7,11 +7,11 @@ a set or a map is over as a whole. 0 means never.
 """
 
 from kvgossip.model.causality.hlc import Stamp, stamp_at, stamp_ms
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 
 NEVER = 0
 DUE_MAX = (1 << 64) - 1
@@ -21,19 +21,21 @@ END = 1 << 62
 """The bit by which ends differ."""
 
 
-def due_of(entry: Entry) -> int:
-    if isinstance(entry, KvEntry):
+def gc_deadline_of(entry: Entry) -> int:
+    if isinstance(entry, LwwRegister):
         return entry.value.expires_ms if entry.value is not None else due_of_tombstone(entry.last_stamp)
-    if isinstance(entry, MvEntry) and len(entry.siblings) == 1:  # nearly always
+    if isinstance(entry, MvRegister) and len(entry.siblings) == 1:  # nearly always
         only = entry.siblings[0]
         return due_of_tombstone(only.stamp) if only.value is None else only.value.expires_ms
-    if isinstance(entry, EndRow):
+    if isinstance(entry, CollectionExpiry):
         return due_of_end(entry.end.at_ms or stamp_ms(entry.stamp) + 1)
     if entry.is_tombstone:
         return due_of_tombstone(entry.last_stamp)
-    if isinstance(entry, CountedEntry):
+    if isinstance(entry, CounterEntry):
         return (
-            _due_of_tally(entry) if entry.plain is None or entry.plain.is_tombstone else due_of(entry.plain)
+            _due_of_tally(entry)
+            if entry.plain is None or entry.plain.is_tombstone
+            else gc_deadline_of(entry.plain)
         )
     return min((s.value.expires_ms for s in entry.siblings if s.value and s.value.expires_ms), default=NEVER)
 
@@ -42,7 +44,7 @@ def due_of_end(at_ms: int) -> int:
     return END | at_ms
 
 
-def _due_of_tally(entry: CountedEntry) -> int:
+def _due_of_tally(entry: CounterEntry) -> int:
     """When all that was added is over."""
     end = entry.end
     alive = [part.stamp for part in entry.parts if not part.is_dead]

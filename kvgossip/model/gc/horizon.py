@@ -23,10 +23,10 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp, stamp_at
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 
 FRONTIER_FORMAT = 1
@@ -41,7 +41,7 @@ _ENDS = struct.Struct(">QQ")
 
 
 @dataclass(frozen=True, slots=True)
-class Frontier:
+class GcHorizon:
     """What may be forgotten. ``name`` tells one from another and is greater for the later one."""
 
     number: int
@@ -58,15 +58,15 @@ class Frontier:
 
     def retires(self, entry: Entry) -> bool:
         """True if ``entry`` is a tombstone that nobody needs any more, or something that is over for good."""
-        if isinstance(entry, KvEntry) and entry.value is not None:  # nearly always
+        if isinstance(entry, LwwRegister) and entry.value is not None:  # nearly always
             return False
         is_over = entry.is_tombstone or (bool(self.ended_ms) and self._is_over(entry))
-        if isinstance(entry, EndRow):
+        if isinstance(entry, CollectionExpiry):
             is_over = entry.end.at_ms <= self.closed_ms and entry.stamp < stamp_at(self.closed_ms)
         return is_over and entry.last_stamp <= self.until and self.seen.covers_all(entry.known_dots())
 
     def _is_over(self, entry: Entry) -> bool:
-        return isinstance(entry, CountedEntry) and entry.is_gone(self.ended_ms)
+        return isinstance(entry, CounterEntry) and entry.is_gone(self.ended_ms)
 
     def encode(self) -> bytes:
         clock = encode_clock(self.seen)
@@ -76,7 +76,7 @@ class Frontier:
         return _HEAD.pack(ENDS_FORMAT, self.number, self.until) + ends + clock
 
     @staticmethod
-    def decode(data: bytes) -> "Frontier":
+    def decode(data: bytes) -> "GcHorizon":
         """Raises ``EncodingError``."""
         try:
             format_, number, until = _HEAD.unpack_from(data)
@@ -89,8 +89,8 @@ class Frontier:
         if has_ends and not (ended_ms and closed_ms <= ended_ms <= STAMP_MS_MAX):
             raise EncodingError("the ends of the frontier are out of order, or beyond the year 3000")
         clock = decode_clock(data[_HEAD.size + has_ends * _ENDS.size :])
-        return Frontier(number, clock, Stamp(until), ended_ms, closed_ms)
+        return GcHorizon(number, clock, Stamp(until), ended_ms, closed_ms)
 
 
-FIRST = Frontier(1)
+FIRST = GcHorizon(1)
 """Forgets nothing. Each node begins with it."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.history.record import Retention
 from kvgossip.model.ids import Key, Kind
 
@@ -90,7 +90,7 @@ def encode_policy(
     return _BODY.pack(keep_ms, versions_max, since_ms, extended_ms, shorter_ms)
 
 
-def decode_policy(row_key: Key, entry: KvEntry) -> Policy | None:
+def decode_policy(row_key: Key, entry: LwwRegister) -> Policy | None:
     """None if the policy was removed. Raises ``EncodingError``."""
     if entry.value is None:
         return None

@@ -18,7 +18,7 @@ from binascii import Error as Base64Error
 
 from kvgossip.errors import ContextError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret, mac, mac_is_valid
 from kvgossip.model.ids import Key, ReplicaId
 
@@ -33,7 +33,7 @@ _RUN = struct.Struct(">QQQ")
 _MAC_BYTES = 16
 
 
-def encode_context(secret: ClusterSecret, key: Key, cover: Cover) -> str:
+def encode_context(secret: ClusterSecret, key: Key, cover: VersionVector) -> str:
     vector, cloud = cover.vector, cover.cloud
     body = b"".join(_DOT.pack(*dot) for dot in vector)
     if cloud:
@@ -44,7 +44,7 @@ def encode_context(secret: ClusterSecret, key: Key, cover: Cover) -> str:
     return urlsafe_b64encode(body + mac(secret.context_key, _bound(key, body))).decode()
 
 
-def decode_context(secret: ClusterSecret, key: Key, text: str) -> Cover:
+def decode_context(secret: ClusterSecret, key: Key, text: str) -> VersionVector:
     """Raises ``ContextError`` (the client's fault) unless this cluster made it for this key."""
     if len(text) > CONTEXT_CHARS_MAX:
         raise ContextError(
@@ -68,15 +68,15 @@ def decode_context(secret: ClusterSecret, key: Key, text: str) -> Cover:
         raise ContextError("the context has an unknown format version; read the key again") from None
 
 
-def _decode(body: bytes) -> Cover:
+def _decode(body: bytes) -> VersionVector:
     """Raises ``struct.error`` if ``body`` has neither of the two forms."""
     if body[:1] == bytes([VECTOR_FORMAT]):
-        return Cover.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[1:]))
+        return VersionVector.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[1:]))
     if body[:1] != bytes([CLOUD_FORMAT]):
         raise struct.error
     start = 1 + _COUNT.size
     end = start + _COUNT.unpack(body[1:start])[0] * _DOT.size
-    cover = Cover.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[start:end]))
+    cover = VersionVector.up_to(Dot(ReplicaId(r), c) for r, c in _DOT.iter_unpack(body[start:end]))
     for replica, first, last in _RUN.iter_unpack(body[end:]):
         cover = cover.with_run(ReplicaId(replica), first, last)
     return cover

@@ -27,7 +27,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.intervals import Runs, holds_all, united
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.gc.horizon import NO_FRONTIER, Frontier
+from kvgossip.model.gc.horizon import NO_FRONTIER, GcHorizon
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.tokens.envelope import seal, unseal
 
@@ -47,7 +47,7 @@ class Session:
     frontier: int = NO_FRONTIER
     """The name of a frontier that covers all others."""
 
-    def with_dots(self, dots: Iterable[Dot], clock: NodeClock, frontier: Frontier) -> "Session":
+    def with_dots(self, dots: Iterable[Dot], clock: NodeClock, frontier: GcHorizon) -> "Session":
         """This session after a node with this clock, and this frontier in effect, has shown ``dots``.
 
         What else the client has asked for is not there. The same object, if that says nothing new.
@@ -73,12 +73,12 @@ class Session:
         """This session of a client that was shown what was left with the frontier of this name."""
         return Session(self.shown, frontier) if frontier > self.frontier else self
 
-    def is_held(self, clock: NodeClock, frontier: Frontier) -> bool:
+    def is_held(self, clock: NodeClock, frontier: GcHorizon) -> bool:
         """True if a node with this clock, and this frontier in effect, shows nothing older."""
         return self.frontier <= frontier.name and clock.includes(self.shown)
 
 
-def encode_session(secret: ClusterSecret, session: Session, frontier: Frontier) -> str:
+def encode_session(secret: ClusterSecret, session: Session, frontier: GcHorizon) -> str:
     """``frontier``: the one in effect at this node, which holds the session."""
     known, name = frontier.seen, max(frontier.name, session.frontier)
     rows = []

@@ -25,7 +25,7 @@ import msgpack
 from kvgossip.errors import TokenError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.gc.horizon import FIRST, NO_FRONTIER, Frontier
+from kvgossip.model.gc.horizon import FIRST, NO_FRONTIER, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.checkpoints import UNKNOWN_CHECKPOINT, Checkpoints
 from kvgossip.model.tokens.envelope import seal, unseal
@@ -42,7 +42,7 @@ _Clocks = tuple[list[list[int]], list[list[int]] | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class WatchToken:
     """The keys of ``scope`` were shown as they were, or later, when a node held exactly ``clock``."""
 
     scope: int
@@ -59,7 +59,7 @@ class Seen:
 
 
 def encode_token(
-    secret: ClusterSecret, seen: Seen, frontier: Frontier, checkpoints: Checkpoints | None = None
+    secret: ClusterSecret, seen: WatchToken, frontier: GcHorizon, checkpoints: Checkpoints | None = None
 ) -> str:
     """``frontier``: the one in effect at this node. The token of a client that lacks some of it is longer.
 
@@ -82,7 +82,9 @@ def token_at(token: str, key: Key) -> str:
     return f"{token}.{urlsafe_b64encode(key).decode()}"
 
 
-def decode_token(secret: ClusterSecret, text: str, find: Callable[[int], NodeClock | None]) -> Seen | None:
+def decode_token(
+    secret: ClusterSecret, text: str, find: Callable[[int], NodeClock | None]
+) -> WatchToken | None:
     """``find`` answers what the frontier or checkpoint with a name had seen, or None if it is unknown.
 
     Raises ``TokenError`` (the client's fault) unless this cluster gave out the token.
@@ -98,7 +100,7 @@ def decode_token(secret: ClusterSecret, text: str, find: Callable[[int], NodeClo
     known = NodeClock() if name == NO_FRONTIER else find(name)
     if known is None:
         return None
-    return Seen(
+    return WatchToken(
         scope,
         _joined(known, clock),
         wall_ms,
@@ -116,7 +118,7 @@ def _key_of(text: str) -> bytes:
         raise TokenError("the token was truncated or modified; send it back unchanged") from None
 
 
-def _by_checkpoint(seen: Seen, checkpoints: Checkpoints) -> tuple[int, _Clocks]:
+def _by_checkpoint(seen: WatchToken, checkpoints: Checkpoints) -> tuple[int, _Clocks]:
     """The name of a checkpoint, a new one if none is recent enough, and the clocks beyond it."""
     for name, known in checkpoints:
         if seen.clock.includes(known) and (clocks := _clocks_beyond(seen, known)) is not None:
@@ -128,7 +130,7 @@ def _by_checkpoint(seen: Seen, checkpoints: Checkpoints) -> tuple[int, _Clocks]:
     return checkpoints.take(seen.clock), clocks
 
 
-def _clocks_beyond(seen: Seen, known: NodeClock) -> _Clocks | None:
+def _clocks_beyond(seen: WatchToken, known: NodeClock) -> _Clocks | None:
     """What a token lists of ``seen`` besides ``known``; None if that is too long."""
     if len(seen.clock.ranges) - len(known.ranges) > CLOCKS_BYTES_MAX // _WRITER_BYTES_MIN:
         return None

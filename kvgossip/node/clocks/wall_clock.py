@@ -8,9 +8,9 @@ changes by more than the drift limit, and not with every vote.
 from collections.abc import Collection
 
 from kvgossip.model.ids import ReplicaId
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.clock_skew import ClockOffsets
 from kvgossip.store.interface import Store
 
@@ -20,7 +20,9 @@ META_CORRECTION = "clock-correction"
 class WallClock:
     """Adds the correction that the peers' clocks vote for, which is usually 0."""
 
-    def __init__(self, store: Store, staging: Staging, journal: Journal, *, drift_ms_max: int) -> None:
+    def __init__(
+        self, store: Store, staging: GroupCommit, journal: EffectQueue, *, drift_ms_max: int
+    ) -> None:
         self._staging = staging
         self._journal = journal
         self._drift_ms_max = drift_ms_max

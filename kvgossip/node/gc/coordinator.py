@@ -22,15 +22,15 @@ from dataclasses import dataclass
 from kvgossip.config import Tuning
 from kvgossip.model.causality.hlc import STAMP_ZERO, stamp_at, stamp_ms
 from kvgossip.model.gc.deadline import DUE_MAX, TOMBSTONE, due_of_end, due_of_tombstone, tombstone_ms
-from kvgossip.model.gc.horizon import FIRST, NUMBER_MAX, Frontier
+from kvgossip.model.gc.horizon import FIRST, NUMBER_MAX, GcHorizon
 from kvgossip.model.ids import Address
-from kvgossip.node.gc.horizon_state import Frontiers
+from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.gc.tombstone_collector import kept_ms
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refusal
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import AntiEntropy
-from kvgossip.protocol.gc_agreement import Agreed, FrontierRounds, Witness
+from kvgossip.protocol.gc_agreement import Agreed, GcAgreement, Witness
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 from kvgossip.store.interface import Store
@@ -53,7 +53,7 @@ def cannot_store(peer: TrackedMember) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class RetirementStatus:
+class GcStatus:
     """What waits to be forgotten, and why."""
 
     waiting_count: int
@@ -69,14 +69,14 @@ class RetirementStatus:
     """Members that are waited for: they are down, do not answer this node, or cannot write to their disk."""
 
 
-class Retirement:
+class GcCoordinator:
     """Begins rounds, and takes part in those of others."""
 
     def __init__(
         self,
         table: MemberTable,
-        frontiers: Frontiers,
-        staging: Staging,
+        frontiers: GcHorizonState,
+        staging: GroupCommit,
         store: Store,
         *,
         schedule: AntiEntropy,
@@ -87,7 +87,7 @@ class Retirement:
         tuning: Tuning,
         now_ms: int,
     ) -> None:
-        """``read_closed_ms``: see ``Forgetting.closed_ms``."""
+        """``read_closed_ms``: see ``TombstoneCollector.closed_ms``."""
         self._table = table
         self._frontiers = frontiers
         self._staging = staging
@@ -99,7 +99,7 @@ class Retirement:
         self._read_closed_ms = read_closed_ms
         self._kept_ms = kept_ms(tuning)
         self._interval_ms = tuning.frontier_interval_ms
-        self.rounds = FrontierRounds(
+        self.rounds = GcAgreement(
             outbox, self._read_witness, lambda: staging.committed_clock, lambda: staging.committed_clock_hash
         )
         self._next_look_ms = now_ms + self._interval_ms // LOOKS
@@ -126,7 +126,7 @@ class Retirement:
             case m.FrontierCovered():
                 self.rounds.handle_covered(sender, message)
             case m.FrontierShare():
-                self._frontiers.hear(Frontier.decode(message.frontier))
+                self._frontiers.hear(GcHorizon.decode(message.frontier))
                 if self._frontiers.is_behind:
                     self._ahead.append(sender)
 
@@ -171,9 +171,9 @@ class Retirement:
 
     # -- queries
 
-    def status(self) -> RetirementStatus:
+    def status(self) -> GcStatus:
         first = self._store.scan_dues(TOMBSTONE, DUE_MAX, rows_max=1)
-        return RetirementStatus(
+        return GcStatus(
             waiting_count=self._store.tombstone_count,
             oldest_ms=tombstone_ms(first[0][0]) if first else None,
             frontier=self._frontiers.effective.number,
@@ -229,13 +229,13 @@ class Retirement:
         first_ms, last_ms = max(after_ms - self._kept_ms, 0), wall_ms - self._kept_ms
         return bool(self._store.scan_dues(due_of_end(first_ms), due_of_end(max(last_ms, 0)), rows_max=1))
 
-    def _with_ends(self, agreed: Agreed) -> Frontier:
+    def _with_ends(self, agreed: Agreed) -> GcHorizon:
         """The frontier, with what is over for good by it: what nobody can renew any more."""
         number, seen, until, closed_ms = agreed
         ended_ms = self._frontiers.effective.ended_ms
         if self._staging.has_types:
             ended_ms = max(ended_ms, stamp_ms(until) - self._kept_ms)
-        return Frontier(number, seen, until, ended_ms, min(closed_ms, ended_ms))
+        return GcHorizon(number, seen, until, ended_ms, min(closed_ms, ended_ms))
 
     def _next_number(self) -> int:
         return self.rounds.next_number(self._frontiers.number, self._now.wall_ms)
@@ -276,7 +276,7 @@ class Retirement:
         ):
             self._staging.promise_stamp(present)
 
-    def _share(self, frontier: Frontier) -> None:
+    def _share(self, frontier: GcHorizon) -> None:
         for peer in self._table.live():
             self._outbox.send(peer.member.peer, m.FrontierShare(frontier.encode()))
 

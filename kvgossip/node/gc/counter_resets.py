@@ -20,11 +20,11 @@ import struct
 from collections import Counter
 from hashlib import blake2b
 
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import Part
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.ids import Key
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 
 META_RESETS = "resets/"
 BUCKETS = 1_024
@@ -37,10 +37,10 @@ _Bucket = dict[tuple[bytes, int], tuple[int, int]]
 """Oldest first."""
 
 
-class Resets:
+class CounterResets:
     """The reset records of one node. A bucket is read from the store when it is first needed."""
 
-    def __init__(self, staging: Staging) -> None:
+    def __init__(self, staging: GroupCommit) -> None:
         self._staging = staging
         self._buckets: dict[int, _Bucket] = {}
 
@@ -49,7 +49,7 @@ class Resets:
 
         If that batch is discarded, the readings in memory are still true, and the next removal stages them.
         """
-        if not isinstance(collected, CountedEntry):
+        if not isinstance(collected, CounterEntry):
             return
         name = _name_of(key)
         for part in collected.parts:
@@ -64,14 +64,14 @@ class Resets:
             record = b"".join(_READING.pack(*place, *kept) for place, kept in bucket.items())
             self._staging.stage_meta(f"{META_RESETS}{index}", record)
 
-    def applied(self, key: Key, entry: CountedEntry, held: Entry | None) -> CountedEntry:
+    def applied(self, key: Key, entry: CounterEntry, held: Entry | None) -> CounterEntry:
         """A peer's entry without the sums that were deleted here; the same object if it has none.
 
         ``held`` is the row here. The parts in it have been corrected already.
         """
-        known = {part.writer for part in held.parts} if isinstance(held, CountedEntry) else set()
+        known = {part.writer for part in held.parts} if isinstance(held, CounterEntry) else set()
         parts = tuple(part if part.writer in known else self._corrected(key, part) for part in entry.parts)
-        return entry if parts == entry.parts else CountedEntry(entry.plain, parts, entry.end)
+        return entry if parts == entry.parts else CounterEntry(entry.plain, parts, entry.end)
 
     def _corrected(self, key: Key, part: Part) -> Part:
         name = _name_of(key)

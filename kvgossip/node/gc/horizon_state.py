@@ -17,8 +17,8 @@ old clock would speak for the lost ones, and this node would take them for delet
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.gc.horizon import FIRST, Frontier
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.model.gc.horizon import FIRST, GcHorizon
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import Store
 
 META_FRONTIER = "frontier"
@@ -27,10 +27,10 @@ META_JUDGED = "judged"
 """There while this node is judged."""
 
 
-class Frontiers:
+class GcHorizonState:
     """What this node may forget. ``effective`` and ``heard`` are the same unless it is behind."""
 
-    def __init__(self, store: Store, staging: Staging, *, lost_rows: bool) -> None:
+    def __init__(self, store: Store, staging: GroupCommit, *, lost_rows: bool) -> None:
         """``lost_rows``: the store may lack some that it held.
 
         Raises ``EncodingError`` for a garbled record.
@@ -88,7 +88,7 @@ class Frontiers:
 
     # -- inputs
 
-    def hear(self, frontier: Frontier) -> None:
+    def hear(self, frontier: GcHorizon) -> None:
         """A frontier is in effect somewhere, or was agreed on."""
         if frontier.name > self.heard.name:
             self.heard = frontier
@@ -141,11 +141,11 @@ class Frontiers:
         self._staging.stage_meta(META_JUDGED, b"\1" if self._was_judged else None)
 
 
-def _read(store: Store, name: str) -> Frontier | None:
+def _read(store: Store, name: str) -> GcHorizon | None:
     data = store.get_meta(name)
     if data is None:
         return None
     try:
-        return Frontier.decode(data)
+        return GcHorizon.decode(data)
     except EncodingError as error:
         raise EncodingError(f"the record {name!r} in the data directory is corrupt: {error}") from None

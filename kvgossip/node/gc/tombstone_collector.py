@@ -25,22 +25,22 @@ from dataclasses import dataclass
 from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
-from kvgossip.model.gc.deadline import END, NEVER, TOMBSTONE, due_of, due_of_end, due_of_tombstone
+from kvgossip.model.gc.deadline import END, NEVER, TOMBSTONE, due_of_end, due_of_tombstone, gc_deadline_of
 from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Key, elements_of
 from kvgossip.node.clocks.cluster_time import AgreedTime
-from kvgossip.node.gc.counter_resets import Resets
-from kvgossip.node.gc.horizon_state import META_FRONTIER, Frontiers
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.gc.counter_resets import CounterResets
+from kvgossip.node.gc.horizon_state import META_FRONTIER, GcHorizonState
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.admission import Admission
-from kvgossip.node.write_path.group_commit import Ahead, Marks, Staged, Staging
-from kvgossip.store.interface import Mark, Store
+from kvgossip.node.write_path.group_commit import Ahead, GroupCommit, Marks, PendingBatch
+from kvgossip.store.interface import RowSummary, Store
 
 META_EXPIRED = "expired"
 STEP_ROWS = 64
@@ -82,19 +82,19 @@ def kept_ms(tuning: Tuning) -> int:
     return max(tuning.expired_kept_ms, 2 * tuning.clock_drift_ms_max)
 
 
-class Forgetting:
+class TombstoneCollector:
     """One walk after another, in steps."""
 
     def __init__(
         self,
         store: Store,
-        staging: Staging,
-        frontiers: Frontiers,
+        staging: GroupCommit,
+        frontiers: GcHorizonState,
         time: AgreedTime,
         *,
-        resets: Resets,
+        resets: CounterResets,
         admission: Admission,
-        journal: Journal,
+        journal: EffectQueue,
         tuning: Tuning,
         want_exchange: Callable[[int], None],
         note_collected: Callable[[Key, Entry, Now], None],
@@ -209,7 +209,7 @@ class Forgetting:
         else:
             self._is_resting = now_ms < self._rests_until_ms
 
-    def handle_committed(self, staged: Staged) -> None:
+    def handle_committed(self, staged: PendingBatch) -> None:
         retires = self._frontiers.retires
         self.has_late_rows = self.has_late_rows or any(
             row.due >= END and row.entry is not None and retires(row.entry) for row in staged.rows.values()
@@ -262,7 +262,7 @@ class Forgetting:
         for (key, data), mark in zip(rows, marks, strict=True):
             entry = decode_entry(key, data)
             assert mark is not None
-            assert mark.due == due_of(entry), f"{key!r} would not be forgotten in time"
+            assert mark.due == gc_deadline_of(entry), f"{key!r} would not be forgotten in time"
             is_known = self._staging.committed_clock.covers_all(entry.known_dots())
             assert is_known, f"{key!r} would be taken for news once it is forgotten"
 
@@ -327,14 +327,14 @@ class Forgetting:
         else:
             walk.first, walk.after = rows[-1]
 
-    def _forget(self, key: Key, data: bytes, mark: Mark, now: Now) -> None:
+    def _forget(self, key: Key, data: bytes, mark: RowSummary, now: Now) -> None:
         """Forget what may be forgotten of an entry."""
         staging, entry = self._staging, decode_entry(key, data)
-        if isinstance(entry, EndRow):  # its elements go first
+        if isinstance(entry, CollectionExpiry):  # its elements go first
             cut, first = entry.end.cut(self._frontiers.effective.ended_ms), elements_of(key)[0]
             self._closings.append(_Closing(key, cut, first))
             return
-        husk = entry.husked(self._expired_ms)
+        husk = entry.after_expiry(self._expired_ms)
         is_retired = self._frontiers.retires(husk)
         if husk is entry and not is_retired:
             return
@@ -358,7 +358,7 @@ class Forgetting:
             if data is None or mark is None:
                 continue
             entry = decode_entry(key, data)
-            assert isinstance(entry, MvEntry | CountedEntry)
+            assert isinstance(entry, MvRegister | CounterEntry)
             closed = entry.closed(closing.cut)
             if self._frontiers.retires(closed):
                 self._resets.note(key, closed)
@@ -389,7 +389,7 @@ class Forgetting:
         for key, data in rows:
             entry = decode_entry(key, data)
             self._staging.stage_dots(entry.known_dots())
-            if due_of(entry) != NEVER:
+            if gc_deadline_of(entry) != NEVER:
                 self._index(key, ahead, marks)
         self._dues.handle_step(rows[-1].key if rows else None)
 
@@ -400,11 +400,11 @@ class Forgetting:
         if mark is None or data is None or mark.due != NEVER:
             return
         entry = decode_entry(key, data)
-        husk = entry.husked(self._expired_ms)
+        husk = entry.after_expiry(self._expired_ms)
         if husk is not entry:
             staging.stage_entry(key, husk, encode_entry(husk), replaced=mark, source=None, becomes_hot=False)
             self._journal.count("values_expired")
-        elif due_of(entry) != NEVER:
+        elif gc_deadline_of(entry) != NEVER:
             staging.stage_entry(
                 key, entry, data, replaced=mark, source=None, becomes_hot=False, keeps_data=True
             )

@@ -21,10 +21,10 @@ from kvgossip.model.history.policy import (
 from kvgossip.model.history.record import records_of, version_of
 from kvgossip.model.ids import Key, Kind
 from kvgossip.node.history.record_rows import RecordRows, as_register
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refusal, Refused, Unneeded, Written
-from kvgossip.node.write_path.group_commit import SCAN_BYTES, Staged, Staging
+from kvgossip.node.write_path.group_commit import SCAN_BYTES, GroupCommit, PendingBatch
 from kvgossip.node.write_path.operations import Purge, SetPolicy
 from kvgossip.store.interface import Store
 
@@ -32,7 +32,7 @@ _POLICY = int(Kind.POLICY)
 
 
 class PolicyTable:
-    def __init__(self, store: Store, staging: Staging, journal: Journal) -> None:
+    def __init__(self, store: Store, staging: GroupCommit, journal: EffectQueue) -> None:
         self._store = store
         self._staging = staging
         self._rows = RecordRows(staging)
@@ -44,7 +44,7 @@ class PolicyTable:
         except (CorruptRowError, EncodingError) as error:  # they apply again once they are repaired
             journal.log_corrupt_row(CorruptRowError(str(error)))
 
-    def handle_committed(self, staged: Staged) -> None:
+    def handle_committed(self, staged: PendingBatch) -> None:
         if self._staging.has_history:
             self._update({key: row.entry for key, row in staged.rows.items() if key[0] == _POLICY})
 

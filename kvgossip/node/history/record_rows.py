@@ -6,7 +6,7 @@ from kvgossip.config import STAMP_MS_MAX
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.encoding.registers import encode_kv
@@ -14,14 +14,14 @@ from kvgossip.model.history.policy import purge_key
 from kvgossip.model.history.record import Record, encode_record
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.write_path.group_commit import NOTHING_AHEAD, Ahead, Staging
+from kvgossip.node.write_path.group_commit import NOTHING_AHEAD, Ahead, GroupCommit
 
 
 class HeldRow(NamedTuple):
     """A row as the staged state has it. ``entry`` is None if there is none."""
 
     key: Key
-    entry: KvEntry | None = None
+    entry: LwwRegister | None = None
     data: bytes = b""
 
     @property
@@ -32,7 +32,7 @@ class HeldRow(NamedTuple):
 class RecordRows:
     """Every change is a write of this node with a dot of its own, so it replicates like a client's write."""
 
-    def __init__(self, staging: Staging) -> None:
+    def __init__(self, staging: GroupCommit) -> None:
         self._staging = staging
 
     def find(self, key: Key, ahead: Ahead = NOTHING_AHEAD) -> HeldRow:
@@ -47,10 +47,10 @@ class RecordRows:
 
     def put(
         self, row: HeldRow, value: Value | None, now: Now, *, above: Stamp = STAMP_ZERO
-    ) -> KvEntry | None:
+    ) -> LwwRegister | None:
         """Replace a row, or with None delete it. Returns None if the row has no later timestamp left."""
         stamp = self._next_stamp(row, now, above)
-        return self._stage(row, KvEntry(self._staging.writer.next_dot(), stamp, value), now)
+        return self._stage(row, LwwRegister(self._staging.writer.next_dot(), stamp, value), now)
 
     def put_record(self, row: HeldRow, record: Record, expires_ms: int, now: Now) -> None:
         self.put(row, Value(encode_record(record), "", min(expires_ms, STAMP_MS_MAX)), now)
@@ -64,7 +64,7 @@ class RecordRows:
     def _next_stamp(self, row: HeldRow, now: Now, above: Stamp) -> Stamp:
         return self._staging.stamps.next(now, above=max(above, row.entry.last_stamp) if row.entry else above)
 
-    def _stage(self, row: HeldRow, entry: KvEntry, now: Now) -> KvEntry | None:
+    def _stage(self, row: HeldRow, entry: LwwRegister, now: Now) -> LwwRegister | None:
         staging, stamp, mark = self._staging, entry.last_stamp, None
         if stamp > STAMP_MAX:
             return None
@@ -86,8 +86,8 @@ class RecordRows:
         return entry
 
 
-def as_register(entry: Entry) -> KvEntry:
+def as_register(entry: Entry) -> LwwRegister:
     """Raises ``EncodingError`` for an entry that no node makes of a history row."""
-    if not isinstance(entry, KvEntry):
+    if not isinstance(entry, LwwRegister):
         raise EncodingError("a history row is not a last-write-wins register")
     return entry

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp, stamp_at, stamp_ms
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.entry_versions import ended_ms, snapshot_of, writes_in
 from kvgossip.model.history.policy import Policy
@@ -30,13 +30,13 @@ from kvgossip.model.history.record import (
     version_of,
 )
 from kvgossip.model.ids import Key, Kind
-from kvgossip.node.gc.horizon_state import Frontiers
+from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.history.record_rows import HeldRow, RecordRows
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refused, Unneeded, Written
-from kvgossip.node.write_path.group_commit import SCAN_BYTES, Ahead, Staging
+from kvgossip.node.write_path.group_commit import SCAN_BYTES, Ahead, GroupCommit
 from kvgossip.node.write_path.operations import Write
 from kvgossip.node.write_path.register_writes import stage_write
 from kvgossip.store.interface import Store
@@ -51,10 +51,10 @@ class Recorder:
     def __init__(
         self,
         store: Store,
-        staging: Staging,
-        frontiers: Frontiers,
+        staging: GroupCommit,
+        frontiers: GcHorizonState,
         table: PolicyTable,
-        journal: Journal,
+        journal: EffectQueue,
         *,
         node: str,
         request_cleanup: Callable[[Key], None],
@@ -113,7 +113,7 @@ class Recorder:
         retention = record.retention
         old = None if replaced is None else decode_entry(key, replaced)
         versions, snapshot = writes_in(old, retention), snapshot_of(old, now.wall_ms, retention)
-        if isinstance(old, MvEntry):
+        if isinstance(old, MvRegister):
             kept = decode_entry(key, self._staging.find(key) or b"").dots()
             versions = [version for version in versions if version.id.dot not in kept]
         parents: list[Parent] = []

@@ -32,10 +32,10 @@ from kvgossip.model.history.record import (
 from kvgossip.model.ids import Key, Kind, ReplicaId
 from kvgossip.node.history.policy_table import PolicyTable
 from kvgossip.node.history.record_rows import HeldRow, RecordRows
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.write_path.admission import Admission
-from kvgossip.node.write_path.group_commit import META_HISTORY, SCAN_BYTES, Ahead, Staged, Staging
+from kvgossip.node.write_path.group_commit import META_HISTORY, SCAN_BYTES, Ahead, GroupCommit, PendingBatch
 from kvgossip.store.interface import Store
 
 STEP_MS = 10
@@ -72,10 +72,10 @@ class Cleanup:
     def __init__(
         self,
         store: Store,
-        staging: Staging,
+        staging: GroupCommit,
         table: PolicyTable,
         admission: Admission,
-        journal: Journal,
+        journal: EffectQueue,
         *,
         tuning: Tuning,
         replica: ReplicaId,
@@ -110,7 +110,7 @@ class Cleanup:
             self._requested[key] = is_thorough or self._requested.get(key, False)
         self.has_news = True
 
-    def handle_committed(self, staged: Staged) -> None:
+    def handle_committed(self, staged: PendingBatch) -> None:
         if not self._is_on:
             self._is_on = self.has_news = META_HISTORY in staged.meta
         for key, row in staged.rows.items() if self._is_on else ():

@@ -7,7 +7,7 @@ from kvgossip.errors import CorruptRowError, ReadFailedError
 from kvgossip.node.interface.effects import Arrived, Effect, Event, Notify, Replicated, Visible
 
 
-class Journal:
+class EffectQueue:
     """The effects since the last ``take``, and counters since the start."""
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.member import Member, Standing
+from kvgossip.model.member import Member, MemberClaim
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.store.interface import Batch
 
@@ -120,7 +120,7 @@ class MemberEvent(Event):
     """
 
     member: Member
-    standing: Standing
+    standing: MemberClaim
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from typing import NamedTuple, NewType
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.node.interface.status import Checked, Copies
 
 Ticket = NewType("Ticket", int)
@@ -24,7 +24,7 @@ class Written(NamedTuple):
     stamp: Stamp
     etag: str
     created: bool
-    context: Cover | None
+    context: VersionVector | None
     number: int | None = None
     """What an ``add`` has made of a number; None for any other write."""
     expires_ms: int = 0
@@ -62,7 +62,7 @@ class Refused:
 
     reason: Refusal
     detail: str
-    context: Cover | None = None
+    context: VersionVector | None = None
 
 
 Outcome = Written | Unneeded | Refused | CorruptRowError | EncodingError

@@ -6,7 +6,7 @@ from enum import StrEnum
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Generation, ReplicaId, StartNumber
-from kvgossip.model.member import Member, MemberState, Standing
+from kvgossip.model.member import Member, MemberClaim, MemberState
 from kvgossip.protocol.swim.member_table import TrackedMember
 
 
@@ -156,5 +156,5 @@ def state_of(peer: TrackedMember) -> str:
     return state_name(peer.standing)
 
 
-def state_name(standing: Standing) -> str:
+def state_name(standing: MemberClaim) -> str:
     return standing.state.name.lower()

@@ -28,7 +28,7 @@ from kvgossip.node.lag.estimates import HashCoverage, LogBacklog
 from kvgossip.node.lag.progress import WINDOW_MS, Progress
 from kvgossip.node.lag.row_deficit import OVERDUE_MS, RowDeficit
 from kvgossip.node.lifecycle.bootstrap import Stage
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.write_path.staged_row import StagedRow
 from kvgossip.protocol.chunk_fetcher import Name, Transfers
@@ -76,7 +76,7 @@ class LagMeter:
         self,
         table: MemberTable,
         store: Store,
-        staging: Staging,
+        staging: GroupCommit,
         *,
         clock: WallClock,
         transfers: Transfers,

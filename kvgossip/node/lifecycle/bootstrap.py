@@ -43,10 +43,10 @@ from enum import StrEnum
 
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.lifecycle.bootstrap_source import META_BOOTSTRAP_SOURCE, BootstrapSource
-from kvgossip.node.membership.cluster_check import Kinship
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.membership.cluster_check import ClusterCheck
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import AntiEntropy
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 from kvgossip.store.interface import Store
@@ -78,17 +78,17 @@ class Stage(StrEnum):
 _INCOMPLETE = (Stage.COPYING, Stage.RESTORED)
 
 
-class CatchingUp:
+class Bootstrap:
     """Whether a node holds what its cluster does."""
 
     def __init__(
         self,
         store: Store,
-        staging: Staging,
-        journal: Journal,
+        staging: GroupCommit,
+        journal: EffectQueue,
         *,
         table: MemberTable,
-        kinship: Kinship,
+        kinship: ClusterCheck,
         schedule: AntiEntropy,
         greet: Callable[[Address], None],
         wait_for_seeds_ms: int,
@@ -121,7 +121,7 @@ class CatchingUp:
         """When another node has refused this one last."""
         self._is_given_up = False
         self._handled_join: BootstrapSource | None = None
-        """The last value of ``Kinship.joined_through`` that this node has reacted to."""
+        """The last value of ``ClusterCheck.joined_through`` that this node has reacted to."""
         self._pending_seeds: Sequence[Address] = ()
         """The seeds to which no connection attempt has failed yet."""
         self._hellos: dict[Address, Hello] = {}

@@ -27,13 +27,13 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address, Generation, ReplicaId
 from kvgossip.model.member import STOPPING, Member
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Done
 from kvgossip.node.interface.results import Left, Ticket
 from kvgossip.node.membership.peer_registry import Peers
 from kvgossip.node.replication.anti_entropy import Exchanges
-from kvgossip.node.replication.disseminator import Spreading
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.replication.disseminator import Disseminator
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.gc_agreement import CLOCK_BYTES_MAX
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import HandoverAsk, HandoverTold
@@ -68,18 +68,18 @@ class _Leave:
     unreachable: set[Address] = field(default_factory=set)
 
 
-class Leaving:
+class GracefulLeave:
     """Both sides of a handover. After ``begin`` it adds one ``Done`` to the journal."""
 
     def __init__(
         self,
         peers: Peers,
-        staging: Staging,
+        staging: GroupCommit,
         *,
-        spreading: Spreading,
+        spreading: Disseminator,
         exchanges: Exchanges,
         outbox: Outbox,
-        journal: Journal,
+        journal: EffectQueue,
     ) -> None:
         self._peers = peers
         self._table = peers.membership.table

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.node.clocks.wall_clock import WallClock
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable, TrackedMember
 from kvgossip.wire.messages import WriterAnswer, WriterAsk
@@ -31,7 +31,7 @@ class WriterProof:
     def __init__(
         self,
         table: MemberTable,
-        staging: Staging,
+        staging: GroupCommit,
         outbox: Outbox,
         clock: WallClock,
         *,

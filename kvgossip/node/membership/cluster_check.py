@@ -32,11 +32,11 @@ from kvgossip.errors import StoreError
 from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.model.member import DATA_INCOMPLETE
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.lifecycle.bootstrap_source import BootstrapSource
-from kvgossip.node.membership.foreign_nodes import Strangers
+from kvgossip.node.membership.foreign_nodes import ForeignNodes
 from kvgossip.node.membership.seed_discovery import SeedSearch
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import NO_START, Hello, Search
@@ -46,14 +46,14 @@ META_FORMER_CLUSTER = "former-cluster"
 """The ID that a node gave up when it settled. Later IDs only get older, so no other one can recur."""
 
 
-class Kinship:
+class ClusterCheck:
     """The identity of this node's cluster, and who shares it."""
 
     def __init__(
         self,
         store: Store,
-        staging: Staging,
-        journal: Journal,
+        staging: GroupCommit,
+        journal: EffectQueue,
         *,
         name: str,
         is_new: bool,
@@ -69,7 +69,7 @@ class Kinship:
         self._table = table
         self.search = SeedSearch(store, staging, knows_others=lambda: bool(table.peers))
         self._asked: list[Address] = []
-        self.strangers = Strangers(journal, self.search, name=name)
+        self.strangers = ForeignNodes(journal, self.search, name=name)
         self._joined = b""
         """The cluster that joined this one last: one line in the log for it."""
         self._next: ClusterIdentity | None = None

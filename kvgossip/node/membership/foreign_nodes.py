@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from shlex import quote
 
 from kvgossip.model.ids import Address
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.membership.seed_discovery import SeedSearch
 
 REMEMBERED_MAX = 256
@@ -25,10 +25,10 @@ class _Stranger:
     """When the log is to name it; None if it has."""
 
 
-class Strangers:
+class ForeignNodes:
     """Those who were refused last, by the address that they advertise."""
 
-    def __init__(self, journal: Journal, search: SeedSearch, *, name: str) -> None:
+    def __init__(self, journal: EffectQueue, search: SeedSearch, *, name: str) -> None:
         """``name``: that of this node's cluster."""
         self._journal = journal
         self._search = search

@@ -7,14 +7,14 @@ import kvgossip
 from kvgossip.model.ids import Address
 from kvgossip.model.member import Member
 from kvgossip.node.interface.identity import Identity, NodeProfile
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.wire.messages import Known
 
 
-class Myself:
+class LocalMember:
     """The identity of this start, and its renewal when the directory turns out to be a copy."""
 
-    def __init__(self, identity: Identity, staging: Staging, profile: NodeProfile, rng: Random) -> None:
+    def __init__(self, identity: Identity, staging: GroupCommit, profile: NodeProfile, rng: Random) -> None:
         self.identity = identity
         self._staging = staging
         self._profile = profile

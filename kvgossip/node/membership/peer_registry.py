@@ -16,15 +16,15 @@ from kvgossip.model.encoding.members import decode_member, encode_member
 from kvgossip.model.ids import Address, ReplicaId, format_id
 from kvgossip.model.member import EPHEMERAL_TAG, MemberRow
 from kvgossip.node.clocks.wall_clock import WallClock
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import MemberEvent, Now
 from kvgossip.node.interface.results import Refusal, Refused
 from kvgossip.node.interface.status import MemberStatus, state_name, state_of
-from kvgossip.node.membership.cluster_check import Kinship
-from kvgossip.node.membership.local_member import Myself
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.membership.cluster_check import ClusterCheck
+from kvgossip.node.membership.local_member import LocalMember
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.swim.address_book import Acquaintances, shows_copy
+from kvgossip.protocol.swim.address_book import AddressBook, shows_copy
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX, MemberChange, TrackedMember
 from kvgossip.protocol.swim.membership import MemberMessage, Membership
 from kvgossip.protocol.swim.replaced_members import REPLACED_PROBES
@@ -51,16 +51,16 @@ class Peers:
 
     def __init__(
         self,
-        me: Myself,
+        me: LocalMember,
         store: Store,
-        staging: Staging,
+        staging: GroupCommit,
         *,
         cluster: str,
         clock: WallClock,
         tuning: Tuning,
         rng: Random,
         outbox: Outbox,
-        journal: Journal,
+        journal: EffectQueue,
         now: Now,
     ) -> None:
         """Member records on disk that cannot be read are logged; gossip brings them anew."""
@@ -71,7 +71,7 @@ class Peers:
         self._journal = journal
         self._tuning = tuning
         self._held: dict[Address, list[m.Message]] = {}
-        self.acquaintances = Acquaintances(outbox, lambda r: staging.committed_clock.greatest(r))
+        self.acquaintances = AddressBook(outbox, lambda r: staging.committed_clock.greatest(r))
         rows = _read_members(store, journal)
         self._since_wall_ms = {
             row.member.replica: row.since_wall_ms for row in rows if not row.standing.is_present
@@ -82,7 +82,7 @@ class Peers:
         self.membership = Membership(
             me.record(), rows, tuning=tuning, rng=rng, outbox=outbox, now_ms=now.monotonic_ms
         )
-        self.kinship = Kinship(
+        self.kinship = ClusterCheck(
             store,
             staging,
             journal,
@@ -389,7 +389,7 @@ class Peers:
         self._staging.stage_meta(name, None if row is None else encode_member(row))
 
 
-def _read_members(store: Store, journal: Journal) -> list[MemberRow]:
+def _read_members(store: Store, journal: EffectQueue) -> list[MemberRow]:
     """A row keeps no troubles. So what is read counts as older: the record that it was made from is news."""
     rows: list[MemberRow] = []
     for name, data in store.scan_meta(META_MEMBERS):

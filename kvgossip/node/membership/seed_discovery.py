@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from enum import Enum
 
 from kvgossip.model.ids import Address
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.store.interface import Store
 from kvgossip.wire.messages import Search
 
@@ -34,7 +34,7 @@ class SearchRecord(Enum):
 class SeedSearch:
     """The seeds of this node, and whether they may still join it to another cluster."""
 
-    def __init__(self, store: Store, staging: Staging, *, knows_others: Callable[[], bool]) -> None:
+    def __init__(self, store: Store, staging: GroupCommit, *, knows_others: Callable[[], bool]) -> None:
         """``knows_others``: True once this node has met a member."""
         self._staging = staging
         self._knows_others = knows_others

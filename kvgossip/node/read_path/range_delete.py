@@ -14,9 +14,9 @@ from collections.abc import Sequence
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.expiry import End
-from kvgossip.model.ids import is_element, whole_of
+from kvgossip.model.ids import collection_of, is_element
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import RowSource, View, find_end, peek_element, read_views
 from kvgossip.node.write_path.operations import Change, Condition, Drop, Write
@@ -57,7 +57,7 @@ class RangeDelete:
         scan, self.seen = self._scan, []
         if self._must_drop:
             self._must_drop, self._end_before = False, find_end(rows, scan.prefix)
-            return [Drop(whole_of(scan.prefix))]
+            return [Drop(collection_of(scan.prefix))]
         if self._is_collection:
             return self._plan_elements(rows, wall_ms)
         views, self.seen = scan.step(rows, wall_ms)
@@ -111,11 +111,11 @@ class RangeDelete:
     def _has_old(self, dots: Sequence[Dot]) -> bool:
         return any(dot.counter <= self._clock.greatest(dot.writer) for dot in dots)
 
-    def _old_part(self, cover: Cover) -> Cover:
+    def _old_part(self, cover: VersionVector) -> VersionVector:
         """The dots of ``cover`` that the node had seen or passed when the deletion began."""
         kept = {}
         for writer, runs in cover.runs.items():
             greatest = self._clock.greatest(writer)
             if old := tuple((first, min(last, greatest)) for first, last in runs if first <= greatest):
                 kept[writer] = old
-        return Cover(kept)
+        return VersionVector(kept)

@@ -10,12 +10,12 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.crdt.expiry import End
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
-from kvgossip.model.ids import Key, is_element, whole_of
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
+from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.read_path.view import RowSource, View, find_end, peek_element, view_of
 
 STEP_ROWS = 64
@@ -104,7 +104,7 @@ class Scan:
                 continue  # its group was just returned
             end = None
             if is_element(key):
-                whole = whole_of(key)
+                whole = collection_of(key)
                 end = ends[whole] = ends[whole] if whole in ends else find_end(rows, whole)
             view = view_of(key, entry, version, wall_ms, end)
             step.dots.extend(view.dots())
@@ -152,8 +152,8 @@ def upper_bound(prefix: bytes) -> Key:
 
 def _stored_bytes(entry: Entry | None) -> int:
     """The bytes of all values in an entry, expired ones included."""
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         return 0 if entry.value is None else len(entry.value.body)
-    if isinstance(entry, MvEntry):
+    if isinstance(entry, MvRegister):
         return sum(len(sibling.value.body) for sibling in entry.siblings if sibling.value is not None)
-    return _stored_bytes(entry.plain) if isinstance(entry, CountedEntry) else 0
+    return _stored_bytes(entry.plain) if isinstance(entry, CounterEntry) else 0

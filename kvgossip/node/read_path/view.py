@@ -10,16 +10,16 @@ from typing import NamedTuple, Protocol
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.counter import CountedEntry, number_of, shown_element
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.counter import CounterEntry, number_of, shown_element
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End, EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.expiry import CollectionExpiry, End
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.encoding.registers import peek_sibling
-from kvgossip.model.ids import Key, Kind, is_element, whole_of
+from kvgossip.model.ids import Key, Kind, collection_of, is_element
 from kvgossip.node.write_path.committed_rows import RowError
 
 _MV = int(Kind.MV)
@@ -68,7 +68,7 @@ class View(NamedTuple):
 
     @property
     def is_counter(self) -> bool:
-        parts = self.entry.parts if isinstance(self.entry, CountedEntry) else ()
+        parts = self.entry.parts if isinstance(self.entry, CounterEntry) else ()
         is_number = self.value is not None and number_of(self.value) is not None
         return is_number and any(not part.is_dead for part in parts)
 
@@ -85,9 +85,9 @@ class View(NamedTuple):
         return sum([len(value.body) for value in self.values])
 
     @property
-    def context(self) -> Cover | None:
+    def context(self) -> VersionVector | None:
         """The causal context of an ``mv`` key that has a row."""
-        return self.entry.cover if self.key[0] == _MV and isinstance(self.entry, MvEntry) else None
+        return self.entry.cover if self.key[0] == _MV and isinstance(self.entry, MvRegister) else None
 
     def dots(self) -> tuple[Dot, ...]:
         """The writes that a node must have in order to return nothing older than this."""
@@ -97,21 +97,21 @@ class View(NamedTuple):
 
 def view_of(key: Key, entry: Entry | None, version: str, wall_ms: int, end: End | None = None) -> View:
     """Return the view of a row. ``version`` is that of its bytes, and ``end`` that of its collection."""
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         dot, stamp, value, _ = entry
         if value is not None and 0 < value.expires_ms <= wall_ms:
             value = None
         return _new(View, (key, value, version, stamp, dot, entry, (), None))
     if entry is None:
         return _new(View, (key, None, "", STAMP_ZERO, None, None, (), end))
-    if isinstance(entry, EndRow):
+    if isinstance(entry, CollectionExpiry):
         return View(key, None, "", entry.stamp, entry.end.dot, entry)
-    if isinstance(entry, CountedEntry) or entry.siblings[1:]:  # a single value has no other version
+    if isinstance(entry, CounterEntry) or entry.siblings[1:]:  # a single value has no other version
         version = entry.version(version, wall_ms)
     if key[0] > _MV and is_element(key):
         value, last_dot = shown_element(entry, wall_ms, end=end), max(entry.value_dots(), default=None)
         return _new(View, (key, value, version, entry.last_stamp, last_dot, entry, (), end))
-    if isinstance(entry, CountedEntry):
+    if isinstance(entry, CounterEntry):
         dot, stamp = entry.last_write
         return View(key, entry.live(wall_ms), version, stamp, dot, entry)
     live = entry.live(wall_ms)
@@ -126,9 +126,9 @@ def view_of(key: Key, entry: Entry | None, version: str, wall_ms: int, end: End 
 def read_view(rows: RowSource, key: Key, wall_ms: Callable[[], int]) -> View:
     """Read one key. The time is asked for only if it matters. Raises ``CorruptRowError``."""
     entry, version = rows.read(key) or (None, "")
-    if isinstance(entry, KvEntry) and (entry.value is None or not entry.value.expires_ms):
+    if isinstance(entry, LwwRegister) and (entry.value is None or not entry.value.expires_ms):
         return _new(View, (key, entry.value, version, entry.stamp, entry.dot, entry, (), None))
-    if key[0] == _MV and isinstance(entry, MvEntry):
+    if key[0] == _MV and isinstance(entry, MvRegister):
         expiring = [one for one in entry.siblings if one.value is not None and one.value.expires_ms]
         return view_of(key, entry, version, wall_ms() if expiring else 0)
     return view_of(key, entry, version, wall_ms(), find_end(rows, key) if key[0] > _MV else None)
@@ -148,8 +148,8 @@ def find_end(rows: RowSource, key: Key) -> End | None:
     """Return the expiry of a set or map, given its key or that of an element. Raises ``CorruptRowError``."""
     if key[0] <= _MV:
         return None
-    entry = rows.get(whole_of(key) if is_element(key) else key)
-    return entry.end if isinstance(entry, EndRow) else None
+    entry = rows.get(collection_of(key) if is_element(key) else key)
+    return entry.end if isinstance(entry, CollectionExpiry) else None
 
 
 def expiry_ms(end: End | None, wall_ms: int) -> int:

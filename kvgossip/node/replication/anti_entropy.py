@@ -11,19 +11,19 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Address, Key
-from kvgossip.node.gc.horizon_state import Frontiers
-from kvgossip.node.gc.tombstone_collector import Forgetting
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.gc.horizon_state import GcHorizonState
+from kvgossip.node.gc.tombstone_collector import TombstoneCollector
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
-from kvgossip.node.replication.merger import Merging
+from kvgossip.node.replication.merger import Merger
 from kvgossip.node.replication.repair_limits import RepairLimits
 from kvgossip.node.write_path.admission import Admission
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.merge_job import FetchOrigin, GiveOrigin, MergeJob
 from kvgossip.protocol.anti_entropy.full_disk_filter import IsFull
 from kvgossip.protocol.anti_entropy.initiator import Exchange, Snapshot
 from kvgossip.protocol.anti_entropy.repair_queue import ReadRows
-from kvgossip.protocol.anti_entropy.responder import ExchangeAnswers
+from kvgossip.protocol.anti_entropy.responder import ExchangeResponder
 from kvgossip.protocol.anti_entropy.scheduler import AntiEntropy, HandleEqual
 from kvgossip.protocol.cross_zone.router import ZoneRouter
 from kvgossip.protocol.cross_zone.zone_map import ZoneMember
@@ -43,18 +43,18 @@ class Exchanges:
     def __init__(
         self,
         store: Store,
-        staging: Staging,
-        merging: Merging,
-        frontiers: Frontiers,
+        staging: GroupCommit,
+        merging: Merger,
+        frontiers: GcHorizonState,
         *,
-        forgetting: Forgetting,
+        forgetting: TombstoneCollector,
         is_healing: Callable[[int], bool],
         is_delivering: Callable[[Address, int, int], bool],
         is_full: IsFull,
         handle_equal: HandleEqual,
         admission: Admission,
         limits: RepairLimits,
-        journal: Journal,
+        journal: EffectQueue,
         me: Address,
         read_me: Callable[[], ZoneMember],
         load: ReadRows,
@@ -81,7 +81,7 @@ class Exchanges:
         self._outbox = outbox
         self._frontier = frontiers.name
         """Names the frontier under which the exchanges under way began."""
-        self._answers = ExchangeAnswers(
+        self._answers = ExchangeResponder(
             store=store, load=load, read_clock=self._read_clock, tuning=tuning, outbox=outbox, is_full=is_full
         )
         self.zones: ZoneRouter = ZoneRouter(

@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 from kvgossip.model.digest import format_digest
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Done
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import Checked, MemberRoot, state_of
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.root_check import RootCheck, RootChecks
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import TrackedMember, addresses
@@ -27,10 +27,10 @@ class ConvergenceChecks:
         membership: Membership,
         replica_at: ReplicaAt,
         outbox: Outbox,
-        journal: Journal,
+        journal: EffectQueue,
         *,
         store: Store,
-        staging: Staging,
+        staging: GroupCommit,
     ) -> None:
         self._membership = membership
         self._replica_at = replica_at

@@ -18,7 +18,7 @@ from kvgossip.config import BACKLOG_SINCE, RumorDirection, RumorTargets, Tuning
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.ids import Address, Key, StartNumber
 from kvgossip.model.member import Member
-from kvgossip.model.superseded_dots import NO_TRAIL, Trail
+from kvgossip.model.superseded_dots import NO_TRAIL, SupersededDots
 from kvgossip.node.membership.zone_members import read_zone_map
 from kvgossip.node.write_path.merge_job import MergeJob, RumorOrigin
 from kvgossip.node.write_path.staged_row import StagedRow
@@ -27,9 +27,9 @@ from kvgossip.protocol.cross_zone.receivers import ZONE_SEQUENCES
 from kvgossip.protocol.cross_zone.sender import ZoneSender
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap
 from kvgossip.protocol.flow_control.retransmission import STALL_MS_MAX
-from kvgossip.protocol.gossip.deferred_rumors import HeldNews
+from kvgossip.protocol.gossip.deferred_rumors import DeferredRumors
 from kvgossip.protocol.gossip.log_replay import HEALING_MS
-from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCES, LogPeer, WriteLog
+from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCES, LogPeer, ReplicationLog
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable, addresses
@@ -40,7 +40,7 @@ _News = tuple[Key, int, StagedRow | None]
 _new = tuple.__new__
 
 
-class Spreading:
+class Disseminator:
     """The rumors of one node, its log, and what it holds back."""
 
     def __init__(
@@ -59,8 +59,8 @@ class Spreading:
         self._across = across
         self._zones = ZoneMap()
         """Empty with direct mail, which ignores zones."""
-        self._log = WriteLog(tuning, outbox, start, is_limited)
-        self._held: HeldNews[_News] = HeldNews(tuning, self._pass_on_held)
+        self._log = ReplicationLog(tuning, outbox, start, is_limited)
+        self._held: DeferredRumors[_News] = DeferredRumors(tuning, self._pass_on_held)
         self._may_log = (
             tuning.rumor_targets is RumorTargets.INFORMED and tuning.rumor_direction is RumorDirection.PUSH
         )
@@ -285,7 +285,7 @@ def _is_missed(note: LogNote) -> bool:
     return note.members == NOT_ALL and note._replace(wait_ms=0) == MISSED_NOTE
 
 
-def _trail_of(row: StagedRow | None, digest: int) -> Trail:
+def _trail_of(row: StagedRow | None, digest: int) -> SupersededDots:
     return NO_TRAIL if row is None or row.digest != digest else row.trail
 
 

@@ -12,38 +12,47 @@ from collections.abc import Callable
 
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, is_renewal, merge_entries
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.encoding.counters import COUNTED_FORMAT
 from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_entry
 from kvgossip.model.encoding.registers import TOUCH_FLAG
 from kvgossip.model.gc.resurrection import (
     DEAD,
     REPLACED,
-    find_dead,
+    find_deleted_dots,
     has_outlived,
-    with_graves,
-    without_dead,
+    with_tombstones,
+    without_deleted,
     without_outdated_end,
 )
-from kvgossip.model.ids import Address, Key, Kind, check_key, elements_of, is_element, is_history, whole_of
+from kvgossip.model.ids import (
+    Address,
+    Key,
+    Kind,
+    check_key,
+    collection_of,
+    elements_of,
+    is_element,
+    is_history,
+)
 from kvgossip.model.superseded_dots import OVERTAKEN_MAX
-from kvgossip.node.gc.counter_resets import Resets
-from kvgossip.node.gc.horizon_state import Frontiers
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.gc.counter_resets import CounterResets
+from kvgossip.node.gc.horizon_state import GcHorizonState
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.replication.repair_limits import RepairLimits
-from kvgossip.node.write_path.group_commit import Marks, Staging
+from kvgossip.node.write_path.group_commit import GroupCommit, Marks
 from kvgossip.node.write_path.key_state import find_end
 from kvgossip.node.write_path.merge_job import FetchOrigin, GiveOrigin, MergeJob, Origin, RumorOrigin
 from kvgossip.protocol.chunk_fetcher import Outcome, Transfers
 from kvgossip.protocol.cross_zone.receivers import ZONE_SEQUENCES
 from kvgossip.protocol.gossip.replication_log import LOG_SEQUENCES
 from kvgossip.protocol.gossip.rumor_mongering import RumorMonger
-from kvgossip.store.interface import Mark
+from kvgossip.store.interface import RowSummary
 from kvgossip.wire.messages import Carried, Chunk, Offer, Overtaken
 
 OUTLIVED_ROWS_MAX = 1_000
@@ -53,22 +62,22 @@ _KV, _MV = int(Kind.KV), int(Kind.MV)
 _Decoded = tuple[int, Carried, Entry]
 
 
-class Merging:
+class Merger:
     """All merge jobs that are not staged yet, and the way to stage them."""
 
     def __init__(
         self,
-        staging: Staging,
-        frontiers: Frontiers,
+        staging: GroupCommit,
+        frontiers: GcHorizonState,
         transfers: Transfers,
         rumors: RumorMonger,
-        journal: Journal,
-        resets: Resets,
+        journal: EffectQueue,
+        resets: CounterResets,
         limits: RepairLimits,
         *,
         traceless_ms: Callable[[int], int],
     ) -> None:
-        """``traceless_ms``: see ``Forgetting.traceless_ms``."""
+        """``traceless_ms``: see ``TombstoneCollector.traceless_ms``."""
         self._traceless_ms = traceless_ms
         self._resets = resets
         self._limits = limits
@@ -176,13 +185,13 @@ class Merging:
         marks = staging.read_marks([entry.key for _, entry, _ in unknown])
         is_usual = staging.why_full is None and not self._is_judged(job.origin)
         gone_ms = self._traceless_ms(now.wall_ms)
-        values: list[KvEntry] = []
+        values: list[LwwRegister] = []
         for index, entry, theirs in unknown:
             if (
                 is_usual
-                and isinstance(theirs, KvEntry)
+                and isinstance(theirs, LwwRegister)
                 and index not in job.overtaken
-                and theirs.husked(gone_ms) is theirs
+                and theirs.after_expiry(gone_ms) is theirs
             ):
                 # Nearly always. ``_stage`` would do the same, for three times the cost.
                 digest = staging.stage_value(entry, theirs, marks, job.sender)
@@ -212,7 +221,9 @@ class Merging:
         """Leave out rumors of what this node holds already."""
         if not isinstance(job.origin, RumorOrigin):
             return decoded
-        lacked = self._staging.lacked([theirs.dot for _, _, theirs in decoded if isinstance(theirs, KvEntry)])
+        lacked = self._staging.lacked(
+            [theirs.dot for _, _, theirs in decoded if isinstance(theirs, LwwRegister)]
+        )
         if len(lacked) == len(decoded):
             return decoded
         unknown = []
@@ -238,7 +249,7 @@ class Merging:
         if not self._staging.holds(theirs.dots()):
             return False
         digest = self._staging.digest_of(entry.key, entry.data)
-        if not isinstance(theirs, KvEntry):
+        if not isinstance(theirs, LwwRegister):
             mark = self._staging.find_mark(entry.key, {})
             if mark is None or mark.digest != digest:
                 return False
@@ -262,7 +273,7 @@ class Merging:
         if mark is None:
             judged = self._without_collected(job, index, judged, now)
         held = None
-        if isinstance(judged, CountedEntry):
+        if isinstance(judged, CounterEntry):
             held = self._held(key, mark)
             judged = self._corrected(job, index, key, held, judged)
         if key[0] > _MV:
@@ -308,14 +319,16 @@ class Merging:
         if index in job.overtaken:
             self._staging.stage_clock(job.overtaken[index])
 
-    def _judge(self, job: MergeJob, index: int, key: Key, mark: Mark | None, theirs: Entry) -> Entry | None:
+    def _judge(
+        self, job: MergeJob, index: int, key: Key, mark: RowSummary | None, theirs: Entry
+    ) -> Entry | None:
         """What is to be merged of an entry, as some may be forgotten here; None if nothing is."""
         origin, is_late = job.origin, False
         is_retired = mark is None and self._frontiers.retires(theirs)
-        if is_retired and not isinstance(theirs, EndRow):
+        if is_retired and not isinstance(theirs, CollectionExpiry):
             return None
         if isinstance(origin, RumorOrigin):  # the dot of a plain ``kv`` entry is not known here
-            may_be_dead = not isinstance(theirs, KvEntry) or theirs.touch is not None
+            may_be_dead = not isinstance(theirs, LwwRegister) or theirs.touch is not None
         else:
             is_late = origin.frontier != self._frontiers.name  # a large entry was fetched for so long
             may_be_dead = origin.is_behind or is_late
@@ -324,11 +337,11 @@ class Merging:
             return None if is_retired else theirs
         match origin:
             case FetchOrigin() if not is_late:
-                return with_graves(theirs, dead)  # the sender is given it back
+                return with_tombstones(theirs, dead)  # the sender is given it back
             case GiveOrigin() if not is_late:
-                alive = without_dead(theirs, dead)
-                if mark is not None and isinstance(theirs, EndRow):  # the row here would lose to it
-                    alive = with_graves(theirs, dead)
+                alive = without_deleted(theirs, dead)
+                if mark is not None and isinstance(theirs, CollectionExpiry):  # the row here would lose to it
+                    alive = with_tombstones(theirs, dead)
                 job.verdicts[index] = DEAD if mark is None and alive is None else REPLACED
                 return alive
         # Either its sender has missed a frontier, or this node has lost a row. A new exchange tells.
@@ -345,20 +358,24 @@ class Merging:
         A wrong clock alone cannot cause this: the frontier must cover the write, so this node has held it,
         and its row must be gone.
         """
-        husk = theirs.husked(self._traceless_ms(now.wall_ms))
+        husk = theirs.after_expiry(self._traceless_ms(now.wall_ms))
         if husk is theirs or not self._frontiers.retires(husk):
             return theirs
         if isinstance(job.origin, GiveOrigin):
             job.verdicts[index] = REPLACED
         return husk
 
-    def _find_dead(self, key: Key, mark: Mark | None, theirs: Entry, origin: Origin) -> frozenset[Dot]:
+    def _find_dead(self, key: Key, mark: RowSummary | None, theirs: Entry, origin: Origin) -> frozenset[Dot]:
         """The writes in an entry that were deleted here, and forgotten."""
         mine, is_rumor = self._held(key, mark), isinstance(origin, RumorOrigin)
-        dead = find_dead(mine, theirs, lambda dot: self._staging.holds((dot,)), is_rumor=is_rumor)
-        return frozenset() if dead and isinstance(theirs, EndRow) and self._has_passed(key, theirs) else dead
+        dead = find_deleted_dots(mine, theirs, lambda dot: self._staging.holds((dot,)), is_rumor=is_rumor)
+        return (
+            frozenset()
+            if dead and isinstance(theirs, CollectionExpiry) and self._has_passed(key, theirs)
+            else dead
+        )
 
-    def _has_passed(self, whole: Key, row: EndRow) -> bool:
+    def _has_passed(self, whole: Key, row: CollectionExpiry) -> bool:
         """True if an outdated end may have passed here while it was in force, rather than been removed.
 
         Then its sender keeps it, and so removes what it alone wrote to the set or map before.
@@ -372,8 +389,8 @@ class Merging:
         )
 
     def _corrected(
-        self, job: MergeJob, index: int, key: Key, mine: Entry | None, theirs: CountedEntry
-    ) -> CountedEntry:
+        self, job: MergeJob, index: int, key: Key, mine: Entry | None, theirs: CounterEntry
+    ) -> CounterEntry:
         """A number without the sums and the end of an earlier life, whose row was forgotten here."""
         frontier = self._frontiers.effective
         corrected = without_outdated_end(mine, self._resets.applied(key, theirs, mine), frontier)
@@ -381,20 +398,20 @@ class Merging:
             job.verdicts[index] = REPLACED
         return corrected
 
-    def _held(self, key: Key, mark: Mark | None) -> Entry | None:
+    def _held(self, key: Key, mark: RowSummary | None) -> Entry | None:
         data = None if mark is None else self._staging.find(key)
         return None if data is None else decode_entry(key, data)
 
     def _without_ended(self, key: Key, theirs: Entry) -> Entry:
         """An element without what is over for good, as its set or map has ended: it was removed here."""
         ended_ms = self._frontiers.effective.ended_ms
-        if not ended_ms or not is_element(key) or not isinstance(theirs, MvEntry | CountedEntry):
+        if not ended_ms or not is_element(key) or not isinstance(theirs, MvRegister | CounterEntry):
             return theirs
-        end = find_end(self._staging, whole_of(key))
+        end = find_end(self._staging, collection_of(key))
         return theirs if end is None else theirs.closed(end.cut(ended_ms))
 
     def _merge_data(
-        self, key: Key, mark: Mark | None, theirs: Entry, data: bytes, held: Entry | None
+        self, key: Key, mark: RowSummary | None, theirs: Entry, data: bytes, held: Entry | None
     ) -> tuple[tuple[Entry, bytes, bool] | None, bool]:
         """The merge and its bytes, if that is news, and whether its sender lags behind it. The bool in the
         news is True if that only renews a value. ``held``: the entry here, if it was decoded already.
@@ -402,7 +419,7 @@ class Merging:
         Of a plain ``kv`` entry the stamp decides nearly always, and ours need not be read for it. But the
         mark of a number that was added to has no stamp: no write supersedes an add that it has not seen.
         """
-        if isinstance(theirs, KvEntry) and (mark is None or mark.stamp):
+        if isinstance(theirs, LwwRegister) and (mark is None or mark.stamp):
             if mark is None or theirs.stamp > mark.stamp:
                 return (theirs, data, False), False
             if theirs.stamp < mark.stamp:

@@ -17,11 +17,11 @@ from kvgossip.config import RANGES_SINCE
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.intervals import holds_all
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Done
 from kvgossip.node.interface.results import Ticket
 from kvgossip.node.interface.status import Copies, MemberCopy, state_of
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberTable
 from kvgossip.wire.codec import WRITE_WAIT_MS_MAX
@@ -101,11 +101,11 @@ class CopyChecks:
         self,
         table: MemberTable,
         replica_at: ReplicaAt,
-        staging: Staging,
+        staging: GroupCommit,
         *,
         has_met: Callable[[], bool],
         outbox: Outbox,
-        journal: Journal,
+        journal: EffectQueue,
         rng: Random,
         start_number: StartNumber,
     ) -> None:

@@ -29,20 +29,20 @@ from xxhash import xxh3_64_intdigest
 from kvgossip.errors import CorruptRowError, EncodingError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.gc.horizon import Frontier
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.model.tokens.checkpoints import Checkpoints
-from kvgossip.model.tokens.watch_token import Seen, encode_token, token_at
+from kvgossip.model.tokens.watch_token import WatchToken, encode_token, token_at
 from kvgossip.node.clocks.wall_clock import WallClock
-from kvgossip.node.gc.horizon_state import Frontiers
+from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.recent_changes import Recent
 from kvgossip.node.write_path.committed_rows import Rows
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 
 STEP_ROWS = 64
 STEP_BYTES = 1 << 20
@@ -113,17 +113,17 @@ class Step(NamedTuple):
     anew: str
     """Why the client must drop all that it has before this; empty if it need not."""
     changes: list[ShownKey]
-    seen: Seen | None
+    seen: WatchToken | None
     """What the client has seen after this; None between two marks."""
     is_present: bool
     """True if the client then holds what the node holds."""
-    before: Seen | None = None
+    before: WatchToken | None = None
     """What the client has seen until the last change was shown; None if it had no mark before."""
     is_in_order: bool = False
     """True if ``seen`` holds after each change, for the keys up to that one."""
 
     def tokens(
-        self, secret: ClusterSecret, frontier: Frontier, last: str, checkpoints: Checkpoints | None = None
+        self, secret: ClusterSecret, frontier: GcHorizon, last: str, checkpoints: Checkpoints | None = None
     ) -> tuple[list[str], str]:
         """The token that each change leaves the client with, and the one after the step. ``last``: the one
         before it."""
@@ -145,8 +145,8 @@ class Source:
     """What a watch reads of its node."""
 
     rows: Rows
-    staging: Staging
-    frontiers: Frontiers
+    staging: GroupCommit
+    frontiers: GcHorizonState
     clock: WallClock
     recent: Recent
     drift_ms_max: int
@@ -174,7 +174,7 @@ class Watch:
         target: Target,
         on_news: Callable[[], None],
         *,
-        seen: Seen | None,
+        seen: WatchToken | None,
         anew: str = "",
         now: Now,
     ) -> None:
@@ -191,7 +191,7 @@ class Watch:
         self._gives_up_ms = now.monotonic_ms + CATCH_UP_MS_MAX
         self._anew = ""
         """What the next step says so."""
-        self._before: Seen | None = None
+        self._before: WatchToken | None = None
         """What the client had seen when it came."""
         self._walked = 0
         """How many prefixes the walk has left behind."""
@@ -208,7 +208,7 @@ class Watch:
         """Keys whose rows cannot be read. No mark moves on until they are repaired, and so have changed."""
         self._owes_mark = False
         self._expires_ms = 0
-        self._last_seen: Seen | None = None
+        self._last_seen: WatchToken | None = None
         if seen is None:
             self._begin(anew)
 
@@ -274,7 +274,7 @@ class Watch:
         is_in_order = is_first and seen is not None and seen.after == self._cursor
         return Step(anew, changes, seen, is_present, before, is_in_order)
 
-    def mark(self) -> Seen | None:
+    def mark(self) -> WatchToken | None:
         """What a client that was shown everything has seen by now; None if there is more to show."""
         if self._resumes or self._showing or self._waiting or self._is_walking or self._owes_mark:
             return None
@@ -314,7 +314,7 @@ class Watch:
     def _take_position(self) -> None:
         self._clock, self._expired_ms = self._source.staging.committed_clock, self._source.expired_ms
 
-    def _mark(self) -> Seen | None:
+    def _mark(self) -> WatchToken | None:
         """What the client has seen now. Between two marks it is that of the last one, and the node at which
         it goes on must have what was shown since."""
         after, before = self._cursor if self._is_walking else None, self._before
@@ -322,15 +322,15 @@ class Watch:
             after is not None and before is not None and (before.after is None or after < before.after)
         )
         if not (self._showing or self._unread or is_behind):
-            self._last_seen = Seen(self._scope, self._clock, self._expired_ms, self._expires_ms, after)
+            self._last_seen = WatchToken(self._scope, self._clock, self._expired_ms, self._expires_ms, after)
         return self._needing(self._last_seen)
 
-    def _needing(self, seen: Seen | None) -> Seen | None:
+    def _needing(self, seen: WatchToken | None) -> WatchToken | None:
         """This mark for a client that may have been shown anything that this node has now."""
         clock = self._source.staging.committed_clock
         return seen if seen is None or seen.clock is clock else replace(seen, needed=clock)
 
-    def _resume(self, seen: Seen, now: Now) -> bool:
+    def _resume(self, seen: WatchToken, now: Now) -> bool:
         """Go on where the client is. False if this node must catch up first."""
         source = self._source
         is_judged = source.frontiers.is_judged
@@ -350,7 +350,7 @@ class Watch:
             self._go_on(seen, since_ms)
         return True
 
-    def _go_on(self, seen: Seen, since_ms: int) -> None:
+    def _go_on(self, seen: WatchToken, since_ms: int) -> None:
         self._before = self._last_seen = seen
         self._expires_ms = seen.expires_ms
         self._showing.clear()
@@ -455,11 +455,11 @@ def expiries(entry: Entry | None) -> tuple[int, ...]:
     """When the values of an entry expire; 0 for those that do not."""
     if entry is None:
         return ()
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         return () if entry.value is None else (entry.value.expires_ms,)
-    if isinstance(entry, EndRow):
+    if isinstance(entry, CollectionExpiry):
         return (entry.end.at_ms,)
-    if isinstance(entry, CountedEntry):
+    if isinstance(entry, CounterEntry):
         return (*expiries(entry.plain), 0 if entry.end is None else entry.end.at_ms)
     return tuple(sibling.value.expires_ms for sibling in entry.siblings if sibling.value is not None)
 
@@ -467,10 +467,10 @@ def expiries(entry: Entry | None) -> tuple[int, ...]:
 def _size_of(entry: Entry | None) -> int:
     if entry is None:
         return 0
-    if isinstance(entry, CountedEntry):
+    if isinstance(entry, CounterEntry):
         return _size_of(entry.plain)
-    if isinstance(entry, EndRow):
+    if isinstance(entry, CollectionExpiry):
         return 0
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         return 0 if entry.value is None else len(entry.value.body)
     return sum(len(sibling.value.body) for sibling in entry.siblings if sibling.value is not None)

@@ -20,14 +20,14 @@ from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.gc.deadline import END, due_of_end
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.model.tokens.checkpoints import Checkpoints
-from kvgossip.model.tokens.watch_token import Seen
+from kvgossip.model.tokens.watch_token import WatchToken
 from kvgossip.node.clocks.wall_clock import WallClock
-from kvgossip.node.gc.horizon_state import Frontiers
+from kvgossip.node.gc.horizon_state import GcHorizonState
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.watches.cursor import WAITING_MAX, News, Source, Target, Watch, expiries
 from kvgossip.node.watches.recent_changes import Recent
 from kvgossip.node.write_path.committed_rows import Rows
-from kvgossip.node.write_path.group_commit import Staged, Staging
+from kvgossip.node.write_path.group_commit import GroupCommit, PendingBatch
 from kvgossip.store.interface import Store
 
 LOOK_MS = 500
@@ -39,14 +39,14 @@ FRONTIERS_KEPT = 8
 """Frontiers by which this node understands the tokens of others, and its own earlier ones."""
 
 
-class Watching:
+class WatchRegistry:
     """Begins watches, and tells them what has changed."""
 
     def __init__(
         self,
         store: Store,
-        staging: Staging,
-        frontiers: Frontiers,
+        staging: GroupCommit,
+        frontiers: GcHorizonState,
         rows: Rows,
         clock: WallClock,
         *,
@@ -91,7 +91,7 @@ class Watching:
     # -- inputs
 
     def begin(
-        self, target: Target, on_news: Callable[[], None], *, seen: Seen | None, anew: str, now: Now
+        self, target: Target, on_news: Callable[[], None], *, seen: WatchToken | None, anew: str, now: Now
     ) -> Watch:
         """Arguments as those of ``Watch``. ``on_news`` must not raise, and calls nothing of the node."""
         if not self._watches:
@@ -126,7 +126,7 @@ class Watching:
                 if not self._lengths[len(prefix)]:
                     del self._lengths[len(prefix)]
 
-    def handle_committed(self, staged: Staged) -> None:
+    def handle_committed(self, staged: PendingBatch) -> None:
         """``staged`` is durable, and its rows are shown."""
         rows, before = staged.rows, self._seen
         self._seen = self._staging.committed_clock
@@ -173,10 +173,10 @@ class Watching:
     def count(self) -> int:
         return len(self._watches)
 
-    def seen_now(self, target: Target, now: Now) -> Seen:
+    def seen_now(self, target: Target, now: Now) -> WatchToken:
         """The mark of a client that needs to be shown nothing of what is there. Any value may expire."""
         clock = self._staging.committed_clock
-        return Seen(target.scope, clock, self._clock.wall_ms(now), expires_ms=STAMP_MS_MAX)
+        return WatchToken(target.scope, clock, self._clock.wall_ms(now), expires_ms=STAMP_MS_MAX)
 
     def find_frontier(self, name: int) -> NodeClock | None:
         """What the frontier or checkpoint with this name had seen; None if this node does not know it."""

@@ -11,13 +11,13 @@ are committed with it would be refused too, and nothing could free space.
 """
 
 from kvgossip.node.interface.results import Refusal, Refused
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 
 
 class Admission:
     """Open, not open yet, full for a moment, or closed until a restart."""
 
-    def __init__(self, staging: Staging, staged_bytes_max: int) -> None:
+    def __init__(self, staging: GroupCommit, staged_bytes_max: int) -> None:
         self._staging = staging
         self._staged_bytes_max = staged_bytes_max
         self._closed_because: str | None = None

@@ -4,13 +4,13 @@ from itertools import chain
 
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
 from kvgossip.model.crdt.counter import shown_value
-from kvgossip.model.crdt.expiry import EndRow, next_end
+from kvgossip.model.crdt.expiry import CollectionExpiry, next_end
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.encoding.registers import peek_sibling
 from kvgossip.model.ids import Key, elements_of
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refusal, Refused, Unneeded, Written
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.key_state import find_end
 from kvgossip.node.write_path.operations import Drop, Touch
 
@@ -23,14 +23,14 @@ DECODING_COST = 5
 """An element that has to be decoded counts as this many."""
 
 
-def stage_renewal(staging: Staging, touch: Touch, now: Now) -> Written | Unneeded | Refused:
+def stage_renewal(staging: GroupCommit, touch: Touch, now: Now) -> Written | Unneeded | Refused:
     """Let a set or map end at another time. Nothing is written if it is empty. Raises ``CorruptRowError``."""
     if not has_elements(staging, touch.key, now):
         return Unneeded()
     return stage_end(staging, touch.key, touch.expires_ms, now)
 
 
-def stage_drop(staging: Staging, drop: Drop, now: Now) -> Written | Unneeded | Refused:
+def stage_drop(staging: GroupCommit, drop: Drop, now: Now) -> Written | Unneeded | Refused:
     """End a set or map with all that was written to it before. Raises ``CorruptRowError``."""
     if find_end(staging, drop.key) is None or not has_elements(staging, drop.key, now):
         return Unneeded()
@@ -38,7 +38,7 @@ def stage_drop(staging: Staging, drop: Drop, now: Now) -> Written | Unneeded | R
 
 
 def stage_end(
-    staging: Staging, whole: Key, at_ms: int, now: Now, *, is_drop: bool = False
+    staging: GroupCommit, whole: Key, at_ms: int, now: Now, *, is_drop: bool = False
 ) -> Written | Refused:
     """Give a set or map the end ``at_ms``, 0 for none. ``is_drop``: all before this write is over."""
     old = find_end(staging, whole)
@@ -47,10 +47,10 @@ def stage_end(
     if stamp > STAMP_MAX:
         return Refused(Refusal.STAMPS_EXHAUSTED, "the expiry has the highest possible timestamp (year 3000)")
     end = next_end(old, dot, stamp, at_ms, wall_ms=now.wall_ms)
-    row = EndRow(end._replace(before=max(end.before, stamp)) if is_drop else end)
+    row = CollectionExpiry(end._replace(before=max(end.before, stamp)) if is_drop else end)
     mark = None
     if old is not None:
-        held = EndRow(old)
+        held = CollectionExpiry(old)
         mark = staging.mark_of(whole, held, staging.digest_of(whole, encode_entry(held)))
     staging.stage_own_dot(dot)
     staging.stage_entry(
@@ -61,7 +61,7 @@ def stage_end(
     return Written(dot, stamp, "", created=False, context=None, expires_ms=row.end.at_ms)
 
 
-def has_elements(staging: Staging, whole: Key, now: Now) -> bool:
+def has_elements(staging: GroupCommit, whole: Key, now: Now) -> bool:
     """True if a read finds an element of a set or map, or may find one. Raises ``CorruptRowError``.
 
     The search goes round the elements from where the last one ended, so the removal of all of them passes
@@ -90,5 +90,5 @@ def _look(key: Key, data: bytes, cut: Stamp, now: Now) -> tuple[bool, int]:
         _, stamp, has_value = sibling
         return has_value and stamp >= cut, 1
     entry = decode_entry(key, data)
-    assert not isinstance(entry, EndRow)
+    assert not isinstance(entry, CollectionExpiry)
     return shown_value(entry, now.wall_ms, cut=cut) is not None, DECODING_COST

@@ -6,17 +6,17 @@ last element removes the end.
 """
 
 from kvgossip.errors import CorruptRowError, EncodingError
-from kvgossip.model.crdt.counter import NUMBER_MAX, CountedEntry, Plain, number_of, shown_value
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.counter import NUMBER_MAX, CounterEntry, Plain, number_of, shown_value
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import added, element_replaced, renewed, replaced
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.idempotency_record import RECEIPT_MS, Receipt
+from kvgossip.model.idempotency_record import RECEIPT_MS, IdempotencyRecord
 from kvgossip.model.ids import Key, Kind, kind_of
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refusal, Refused, Unneeded, Written
 from kvgossip.node.write_path.collection_expiry import has_elements, stage_end
-from kvgossip.node.write_path.group_commit import Ahead, Staging
+from kvgossip.node.write_path.group_commit import Ahead, GroupCommit
 from kvgossip.node.write_path.key_state import Held
 from kvgossip.node.write_path.operations import Add, Touch, Write
 
@@ -24,7 +24,7 @@ PARTS_MANY = 1_000
 """With this many parts, each add to a number sends 48 kB to each member. So the log names the number."""
 
 
-def stage_put(staging: Staging, write: Write, now: Now, ahead: Ahead) -> Written | Unneeded | Refused:
+def stage_put(staging: GroupCommit, write: Write, now: Now, ahead: Ahead) -> Written | Unneeded | Refused:
     """PUT or DELETE an element, or a key that was added to. Raises ``CorruptRowError``."""
     key, value = write.key, write.value
     held = Held(staging, key, now, ahead)
@@ -48,11 +48,11 @@ def stage_put(staging: Staging, write: Write, now: Now, ahead: Ahead) -> Written
     return written
 
 
-def stage_add(staging: Staging, add: Add, now: Now, journal: Journal) -> Written | Refused:
+def stage_add(staging: GroupCommit, add: Add, now: Now, journal: EffectQueue) -> Written | Refused:
     """Add to a number, or answer a repeat of that. Raises ``CorruptRowError``."""
     noted = None if add.receipt is None else Held(staging, add.receipt, now)
     if noted is not None and noted.value is not None:
-        receipt = Receipt.decode(noted.value.body)
+        receipt = IdempotencyRecord.decode(noted.value.body)
         if receipt.amount == add.amount:
             return Written(
                 *(receipt.dot, receipt.stamp, receipt.etag, receipt.created, None, receipt.number),
@@ -85,11 +85,11 @@ def stage_add(staging: Staging, add: Add, now: Now, journal: Journal) -> Written
         journal.log("counter-grown", key=repr(bytes(add.key[:80])), parts=len(entry.parts))
     written = written._replace(number=number)
     if noted is not None:
-        _note(staging, noted, Receipt.of(add.amount, written), now)
+        _note(staging, noted, IdempotencyRecord.of(add.amount, written), now)
     return written
 
 
-def stage_touch(staging: Staging, touch: Touch, now: Now) -> Written | Unneeded | Refused:
+def stage_touch(staging: GroupCommit, touch: Touch, now: Now) -> Written | Unneeded | Refused:
     """Let a ``kv`` key expire at another time. Raises ``CorruptRowError``."""
     assert kind_of(touch.key) is Kind.KV, "no other key is renewed by itself"
     held = Held(staging, touch.key, now)
@@ -103,7 +103,7 @@ def stage_touch(staging: Staging, touch: Touch, now: Now) -> Written | Unneeded 
     return held.stage(entry, at, is_renewal=True, expires_ms=touch.expires_ms)
 
 
-def _may_have_elements(staging: Staging, whole: Key, now: Now) -> bool:
+def _may_have_elements(staging: GroupCommit, whole: Key, now: Now) -> bool:
     """The removal is staged already, so another row that cannot be read must not fail it."""
     try:
         return has_elements(staging, whole, now)
@@ -111,11 +111,11 @@ def _may_have_elements(staging: Staging, whole: Key, now: Now) -> bool:
         return True
 
 
-def _part_count(entry: Plain | CountedEntry | None) -> int:
-    return len(entry.parts) if isinstance(entry, CountedEntry) else 0
+def _part_count(entry: Plain | CounterEntry | None) -> int:
+    return len(entry.parts) if isinstance(entry, CounterEntry) else 0
 
 
-def _beyond_end(staging: Staging, held: Held) -> Held:
+def _beyond_end(staging: GroupCommit, held: Held) -> Held:
     """What is held, once the end of its set or map comes after the next write.
 
     The stamps of a node may be ahead of its clock.
@@ -126,6 +126,6 @@ def _beyond_end(staging: Staging, held: Held) -> Held:
     return Held(staging, held.key, held.now)
 
 
-def _note(staging: Staging, noted: Held, receipt: Receipt, now: Now) -> None:
+def _note(staging: GroupCommit, noted: Held, receipt: IdempotencyRecord, now: Now) -> None:
     at = noted.next_moment()
-    noted.stage(KvEntry(at.dot, at.stamp, Value(receipt.encode(), "", now.wall_ms + RECEIPT_MS)), at)
+    noted.stage(LwwRegister(at.dot, at.stamp, Value(receipt.encode(), "", now.wall_ms + RECEIPT_MS)), at)

@@ -14,7 +14,7 @@ META_UNINDEXED = "unindexed"
 """The first key from which on rows may lack their due; missing if none does."""
 
 
-class Dues:
+class GcIndex:
     """How far the walk is."""
 
     def __init__(

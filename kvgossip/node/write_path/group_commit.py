@@ -20,22 +20,22 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import encode_clock, peek_stamp
-from kvgossip.model.gc.deadline import NEVER, due_of
+from kvgossip.model.gc.deadline import NEVER, gc_deadline_of
 from kvgossip.model.ids import Address, Key, Kind, ReplicaId
 from kvgossip.model.superseded_dots import trail_of
 from kvgossip.node.interface.results import Result, Ticket
 from kvgossip.node.write_path.clock_record import ClockRecord
-from kvgossip.node.write_path.gc_index import Dues
+from kvgossip.node.write_path.gc_index import GcIndex
 from kvgossip.node.write_path.hlc_source import Stamps
 from kvgossip.node.write_path.merge_job import MergeJob
-from kvgossip.node.write_path.scan_hints import Lookout
+from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.node.write_path.staged_row import StagedRow, old_fields
 from kvgossip.node.write_path.writer_id import META_WRITER, Writer
-from kvgossip.store.interface import Batch, Mark, RowChange, Store, TreePlace
-from kvgossip.store.merkle_tree import Mend
+from kvgossip.store.interface import Batch, RowChange, RowSummary, Store, TreePlace
+from kvgossip.store.merkle_tree import LeafCorrection
 from kvgossip.wire.messages import Carried
 
 META_STAMP = "stamp"
@@ -49,9 +49,9 @@ META_HISTORY = "history"
 Ahead = Mapping[Key, bytes | None]
 """Committed rows that were read together; None where there is none."""
 NOTHING_AHEAD: Ahead = {}
-Marks = Mapping[Key, Mark | None]
+Marks = Mapping[Key, RowSummary | None]
 """Their marks."""
-_UNREAD = Mark(0, STAMP_ZERO)
+_UNREAD = RowSummary(0, STAMP_ZERO)
 """Decides nothing, like the mark of a number that was added to."""
 SCAN_ROWS_FIRST = 4
 """Most scans end at one of their first rows."""
@@ -62,7 +62,7 @@ _KV = int(Kind.KV)
 
 
 @dataclass(slots=True)
-class Staged:
+class PendingBatch:
     """What becomes durable together, and the answers that wait for it."""
 
     clock: NodeClock
@@ -74,7 +74,7 @@ class Staged:
     """The replicas whose part of the clock has grown."""
     rows: dict[Key, StagedRow] = field(default_factory=dict)
     meta: dict[str, bytes | None] = field(default_factory=dict)
-    mends: list[Mend] = field(default_factory=list)
+    mends: list[LeafCorrection] = field(default_factory=list)
     results: list[tuple[Ticket, Result]] = field(default_factory=list)
     jobs: list[MergeJob] = field(default_factory=list)
     bytes_count: int = 0
@@ -84,7 +84,7 @@ class Staged:
         return bool(self.results or self.jobs)
 
 
-class Staging:
+class GroupCommit:
     """The committed state of a store with up to two batches on top: one in flight, one gathering."""
 
     def __init__(self, store: Store, make_writer: Callable[[NodeClock], Writer], *, tuning: Tuning) -> None:
@@ -104,12 +104,12 @@ class Staging:
             STAMP_ZERO if stamp is None else Stamp(int.from_bytes(stamp, "big")),
             drift_ms_max=tuning.clock_drift_ms_max,
         )
-        self._in_flight: Staged | None = None
-        self._gathering = Staged(self.committed_clock)
+        self._in_flight: PendingBatch | None = None
+        self._gathering = PendingBatch(self.committed_clock)
         self.writer = make_writer(self.committed_clock)
         self.stage_writer()
-        self.lookout = Lookout()
-        self.dues = Dues(store, self.stage_meta, self.is_staged)
+        self.lookout = ScanHints()
+        self.dues = GcIndex(store, self.stage_meta, self.is_staged)
 
     # -- what a writing path sees
 
@@ -166,20 +166,20 @@ class Staging:
             return row.data
         return ahead[key] if key in ahead else self._store.get(key)
 
-    def find_mark(self, key: Key, ahead: Marks) -> Mark | None:
+    def find_mark(self, key: Key, ahead: Marks) -> RowSummary | None:
         """Digest and stamp of the entry, as the staged rows leave it. Raises ``CorruptRowError``."""
         row = self._staged_row(key)
         if row is not None:
             if row.data is None or row.digest is None:
                 return None
-            return Mark(row.digest, peek_stamp(key, row.data), row.due)
+            return RowSummary(row.digest, peek_stamp(key, row.data), row.due)
         return ahead[key] if key in ahead else self._store.get_marks([self._place(key)])[0]
 
-    def mark_of(self, key: Key, entry: Entry, digest: int) -> Mark:
+    def mark_of(self, key: Key, entry: Entry, digest: int) -> RowSummary:
         """The mark of an entry that was read. Cheaper than ``find_mark``."""
         if not self.dues.are_complete:
-            return self.find_mark(key, {}) or Mark(digest, entry.stamp)
-        return Mark(digest, entry.stamp, due_of(entry))
+            return self.find_mark(key, {}) or RowSummary(digest, entry.stamp)
+        return RowSummary(digest, entry.stamp, gc_deadline_of(entry))
 
     def read_ahead(self, keys: Sequence[Key]) -> Ahead:
         """The committed rows of those ``keys`` that nothing staged replaces: cheaper than one by one.
@@ -248,7 +248,7 @@ class Staging:
         entry: Entry,
         data: bytes,
         *,
-        replaced: Mark | None,
+        replaced: RowSummary | None,
         source: Address | None,
         becomes_hot: bool,
         keeps_data: bool = False,
@@ -279,7 +279,7 @@ class Staging:
             digest,
             data,
             old_digest,
-            due_of(entry),
+            gc_deadline_of(entry),
             old_due,
             keeps_data,
             old_size,
@@ -292,7 +292,7 @@ class Staging:
         staged.bytes_count += len(data)
         return digest
 
-    def stage_value(self, carried: Carried, entry: KvEntry, marks: Marks, source: Address) -> int | None:
+    def stage_value(self, carried: Carried, entry: LwwRegister, marks: Marks, source: Address) -> int | None:
         """``stage_entry`` for the usual entry of a peer: a ``kv`` value without a touch, whose stamp is later
         than that of the committed row. Returns its digest.
 
@@ -315,7 +315,7 @@ class Staging:
         staged.bytes_count += len(data)
         return digest
 
-    def stage_removal(self, key: Key, replaced: Mark, *, source: Address | None = None) -> None:
+    def stage_removal(self, key: Key, replaced: RowSummary, *, source: Address | None = None) -> None:
         """Remove the row of ``key``, whose mark ``find_mark`` has answered, without a trace.
 
         ``source``: the peer that has found its values dead. None if it shows no value, so nobody need know.
@@ -410,7 +410,7 @@ class Staging:
             row.digest = None if row.data is None else entry_digest(self.seed, key, row.data)
             row.old_digest, row.old_due = old_fields(*self._store.get_marks([self._place(key)]))
 
-    def stage_mend(self, mend: Mend) -> None:
+    def stage_mend(self, mend: LeafCorrection) -> None:
         """Correct the tree, which differs from the rows."""
         self._gathering.mends.append(mend)
 
@@ -451,10 +451,10 @@ class Staging:
             batch.meta[META_STAMP] = staged.stamp.to_bytes(8, "big")
         self._store.prepare(batch)
         self._in_flight = staged
-        self._gathering = Staged(clock)
+        self._gathering = PendingBatch(clock)
         return batch
 
-    def finish_commit(self, batch: Batch) -> Staged:
+    def finish_commit(self, batch: Batch) -> PendingBatch:
         """The batch in flight is durable: show it to readers. Returns what it held."""
         staged = self._in_flight
         assert staged is not None
@@ -470,20 +470,20 @@ class Staging:
         staged = self._gathering
         return self._in_flight is None and staged.has_answers and not self._is_write(staged)
 
-    def take_answers(self) -> Staged:
+    def take_answers(self) -> PendingBatch:
         """What waits for these answers. Only if there are any."""
         staged = self._gathering
-        self._gathering = Staged(staged.clock)
+        self._gathering = PendingBatch(staged.clock)
         return staged
 
-    def discard(self) -> list[Staged]:
+    def discard(self) -> list[PendingBatch]:
         """Forget everything staged; the clock goes back to the committed one. Returns what was dropped."""
         dropped = [staged for staged in (self._in_flight, self._gathering) if staged is not None]
         self._in_flight = None
         self._clock_record.handle_lost()
         self.has_types = self._store.get_meta(META_TYPES) is not None
         self.has_history = self._store.get_meta(META_HISTORY) is not None
-        self._gathering = Staged(self.committed_clock)
+        self._gathering = PendingBatch(self.committed_clock)
         self.stamps.go_back()
         self.writer.go_back(self.committed_clock)
         return dropped
@@ -505,7 +505,7 @@ class Staging:
 
     # -- private
 
-    def _is_write(self, staged: Staged) -> bool:
+    def _is_write(self, staged: PendingBatch) -> bool:
         return bool(
             staged.rows
             or staged.meta

@@ -2,33 +2,33 @@
 
 from kvgossip.config import ENTRY_BYTES_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
-from kvgossip.model.crdt.counter import CountedEntry, Plain, shown_value
-from kvgossip.model.crdt.expiry import End, EndRow, is_passed
+from kvgossip.model.crdt.counter import CounterEntry, Plain, shown_value
+from kvgossip.model.crdt.expiry import CollectionExpiry, End, is_passed
 from kvgossip.model.crdt.mutations import Moment
 from kvgossip.model.digest import entry_digest, format_digest
 from kvgossip.model.encoding.entries import decode_entry, encode_entry, written_bytes
-from kvgossip.model.ids import Key, is_element, whole_of
+from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refusal, Refused, Written
-from kvgossip.node.write_path.group_commit import NOTHING_AHEAD, Ahead, Staging
+from kvgossip.node.write_path.group_commit import NOTHING_AHEAD, Ahead, GroupCommit
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition
 
 
 class Held:
     """A ``kv`` key or an element, as this node holds it. Raises ``CorruptRowError``."""
 
-    def __init__(self, staging: Staging, key: Key, now: Now, ahead: Ahead = NOTHING_AHEAD) -> None:
+    def __init__(self, staging: GroupCommit, key: Key, now: Now, ahead: Ahead = NOTHING_AHEAD) -> None:
         self.key = key
         self.now = now
-        self.whole = whole_of(key) if is_element(key) else None
+        self.whole = collection_of(key) if is_element(key) else None
         """The key of the set or map that it is in."""
         self.end = None if self.whole is None else find_end(staging, self.whole, ahead)
         """When that ends."""
         self.cut = STAMP_ZERO if self.end is None else self.end.cut(now.wall_ms)
         self.data = staging.find(key, ahead)
         entry = None if self.data is None else decode_entry(key, self.data)
-        assert not isinstance(entry, EndRow), "the row of a whole is no element"
-        self.entry: Plain | CountedEntry | None = entry
+        assert not isinstance(entry, CollectionExpiry), "the row of a whole is no element"
+        self.entry: Plain | CounterEntry | None = entry
         self.value = shown_value(entry, now.wall_ms, cut=self.cut)
         """What a read shows now."""
         self._staging = staging
@@ -55,7 +55,7 @@ class Held:
         return Moment(self._staging.writer.next_dot(), self._next_stamp(), self.now.wall_ms, self.cut)
 
     def stage(
-        self, entry: Plain | CountedEntry, at: Moment, *, is_renewal: bool = False, expires_ms: int = 0
+        self, entry: Plain | CounterEntry, at: Moment, *, is_renewal: bool = False, expires_ms: int = 0
     ) -> Written | Refused:
         """Put ``entry`` in the place of what is held."""
         staging, key, data = self._staging, self.key, encode_entry(entry)
@@ -86,16 +86,16 @@ class Held:
             above = max(above, self.end.stamp, self.end.before)
         return self._staging.stamps.next(self.now, above=above)
 
-    def _version(self, entry: Plain | CountedEntry, data: bytes) -> str:
+    def _version(self, entry: Plain | CounterEntry, data: bytes) -> str:
         name = entry_digest(self._staging.seed, self.key, written_bytes(entry, data))
         return entry.version(format_digest(name), self.now.wall_ms)
 
 
-def find_end(staging: Staging, whole: Key, ahead: Ahead = NOTHING_AHEAD) -> End | None:
+def find_end(staging: GroupCommit, whole: Key, ahead: Ahead = NOTHING_AHEAD) -> End | None:
     """When a set or map ends, as the staged rows leave it. Raises ``CorruptRowError``."""
     data = staging.find(whole, ahead)
     if data is None:
         return None
     row = decode_entry(whole, data)
-    assert isinstance(row, EndRow)
+    assert isinstance(row, CollectionExpiry)
     return row.end

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 
@@ -50,7 +50,7 @@ class Write(NamedTuple):
 
     key: Key
     value: Value | None
-    context: Cover | None = None
+    context: VersionVector | None = None
     condition: Condition = NO_CONDITION
     account: str = ""
     """Who asked for it, for the history. Empty on a node without accounts."""

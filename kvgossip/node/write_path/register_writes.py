@@ -10,10 +10,10 @@ from collections.abc import Sequence
 
 from kvgossip.config import ENTRY_BYTES_MAX, SIBLINGS_MAX
 from kvgossip.model.causality.hlc import STAMP_MAX, STAMP_ZERO, Stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling, find_repeated, write_mv
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling, find_repeated, write_mv
 from kvgossip.model.digest import entry_digest, format_digest
 from kvgossip.model.encoding.counters import COUNTED_FORMAT
 from kvgossip.model.encoding.entries import decode_entry, encode_entry, written_bytes
@@ -25,15 +25,15 @@ from kvgossip.model.encoding.registers import (
     removed_element,
 )
 from kvgossip.model.gc.deadline import NEVER
-from kvgossip.model.ids import Key, Kind, is_element, is_whole, kind_of, whole_of
-from kvgossip.node.interface.effect_queue import Journal
+from kvgossip.model.ids import Key, Kind, collection_of, is_element, is_whole, kind_of
+from kvgossip.node.interface.effect_queue import EffectQueue
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refusal, Refused, Unneeded, Written
 from kvgossip.node.write_path.collection_expiry import stage_drop, stage_renewal
 from kvgossip.node.write_path.counter_writes import stage_add, stage_put, stage_touch
-from kvgossip.node.write_path.group_commit import Ahead, Staging
+from kvgossip.node.write_path.group_commit import Ahead, GroupCommit
 from kvgossip.node.write_path.operations import NO_CONDITION, Add, Change, Drop, Touch, Write
-from kvgossip.store.interface import Mark
+from kvgossip.store.interface import RowSummary
 
 _KV, _MV = int(Kind.KV), int(Kind.MV)
 _new = tuple.__new__
@@ -42,11 +42,11 @@ _new = tuple.__new__
 def keys_read_by(changes: Sequence[Change]) -> list[Key]:
     """The rows to read ahead: those that are changed, and once each those of their sets and maps."""
     keys = [change.key for change in changes]
-    return [*keys, *{whole_of(key): None for key in keys if key[0] > _MV and is_element(key)}]
+    return [*keys, *{collection_of(key): None for key in keys if key[0] > _MV and is_element(key)}]
 
 
 def stage_change(
-    staging: Staging, change: Add | Touch | Drop, now: Now, journal: Journal
+    staging: GroupCommit, change: Add | Touch | Drop, now: Now, journal: EffectQueue
 ) -> Written | Unneeded | Refused:
     """Refused: nothing was staged. Raises ``CorruptRowError``."""
     match change:
@@ -59,7 +59,7 @@ def stage_change(
 
 
 def stage_write(
-    staging: Staging, write: Write, now: Now, digest_seed: int, ahead: Ahead
+    staging: GroupCommit, write: Write, now: Now, digest_seed: int, ahead: Ahead
 ) -> Written | Unneeded | Refused:
     """Refused: nothing was staged. ``ahead``: rows that were read for it. Raises ``CorruptRowError``."""
     key, value, context, condition, _ = write
@@ -87,7 +87,7 @@ def stage_write(
         if not condition.holds(etag, is_live=_is_live(current, now)):
             detail = f"the key is at version {etag or 'none'} on this node; read it again before you retry"
             return Refused(Refusal.PRECONDITION_FAILED, detail, context)
-    if isinstance(current, MvEntry) and not condition.names_versions:
+    if isinstance(current, MvRegister) and not condition.names_versions:
         repeated = find_repeated(current, context, value)
         if repeated is not None:
             assert replaced_digest is not None
@@ -107,16 +107,16 @@ def stage_write(
         return Refused(Refusal.STAMPS_EXHAUSTED, detail, context)
     entry: Entry
     if kind_of(key) is Kind.KV:
-        entry, seen_now = KvEntry(dot, stamp, value), None
+        entry, seen_now = LwwRegister(dot, stamp, value), None
         data = encode_entry(entry)
     else:
-        assert current is None or isinstance(current, MvEntry)
+        assert current is None or isinstance(current, MvRegister)
         written = _write_mv(staging, current, context, Sibling(dot, stamp, value), now, len(replaced or b""))
         if isinstance(written, Refused):
             return written
         entry, data, seen_now = written
     staging.stage_own_dot(dot)
-    if isinstance(entry, MvEntry):
+    if isinstance(entry, MvRegister):
         staging.stage_dots(entry.cover.last_dots())
     mark = None
     if current is not None and replaced_digest is not None:
@@ -128,15 +128,19 @@ def stage_write(
 
 
 def _stage_plain(
-    staging: Staging, write: Write, replaced: bytes | None, above: Stamp, now: Now
+    staging: GroupCommit, write: Write, replaced: bytes | None, above: Stamp, now: Now
 ) -> Written | None:
     """The usual write at half the cost: of a ``kv`` key, without a condition, over nothing or over a lasting
     value with the stamp ``above``. None if there is no stamp left."""
     key, dot, stamp = write.key, staging.writer.next_dot(), staging.stamps.next(now, above=above)
     if stamp > STAMP_MAX:
         return None
-    entry = _new(KvEntry, (dot, stamp, write.value, None))
-    mark = None if replaced is None else _new(Mark, (entry_digest(staging.seed, key, replaced), above, NEVER))
+    entry = _new(LwwRegister, (dot, stamp, write.value, None))
+    mark = (
+        None
+        if replaced is None
+        else _new(RowSummary, (entry_digest(staging.seed, key, replaced), above, NEVER))
+    )
     staging.stage_own_dot(dot)
     digest = staging.stage_entry(
         key,
@@ -151,18 +155,22 @@ def _stage_plain(
     return _new(Written, (dot, stamp, format_digest(digest), replaced is None, None, None, 0, False))
 
 
-def _stage_removal(staging: Staging, key: Key, replaced: bytes, now: Now, ahead: Ahead) -> Written | None:
+def _stage_removal(staging: GroupCommit, key: Key, replaced: bytes, now: Now, ahead: Ahead) -> Written | None:
     """The usual removal at a third of the cost: of an element with one lasting value, from a set or map that
     has no end. None for any other, and then nothing is staged."""
     sibling = peek_sibling(replaced)
-    if sibling is None or not staging.dues.are_complete or staging.find(whole_of(key), ahead) is not None:
+    if (
+        sibling is None
+        or not staging.dues.are_complete
+        or staging.find(collection_of(key), ahead) is not None
+    ):
         return None
     _, above, has_value = sibling
     dot, stamp = staging.writer.next_dot(), staging.stamps.next(now, above=above)
     if not has_value or stamp > STAMP_MAX:
         return None
     entry, data = removed_element(replaced, dot, stamp)
-    mark = _new(Mark, (entry_digest(staging.seed, key, replaced), above, NEVER))
+    mark = _new(RowSummary, (entry_digest(staging.seed, key, replaced), above, NEVER))
     staging.stage_own_dot(dot)
     digest = staging.stage_entry(key, entry, data, replaced=mark, source=None, becomes_hot=True)
     staging.stamps.use(stamp, now)
@@ -176,13 +184,13 @@ def _version_digest(seed: int, key: Key, entry: Entry, data: bytes, digest: int)
 
 
 def _write_mv(
-    staging: Staging,
-    current: MvEntry | None,
-    context: Cover | None,
+    staging: GroupCommit,
+    current: MvRegister | None,
+    context: VersionVector | None,
     written: Sibling,
     now: Now,
     held_bytes: int,
-) -> tuple[MvEntry, bytes, Cover] | Refused:
+) -> tuple[MvRegister, bytes, VersionVector] | Refused:
     """The entry, its bytes and what the client has seen; or why there is no room for it.
 
     Only a put that adds to what is there is refused, and not for values that have expired. A delete leaves

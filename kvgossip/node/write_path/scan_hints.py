@@ -9,7 +9,7 @@ from kvgossip.model.ids import Key
 POSITIONS_MAX = 1_024
 
 
-class Lookout:
+class ScanHints:
     """Where recent searches ended, and how many rows they have read in the present millisecond."""
 
     def __init__(self) -> None:

@@ -6,8 +6,8 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.crdt.entry import Entry
 from kvgossip.model.gc.deadline import NEVER
 from kvgossip.model.ids import Address
-from kvgossip.model.superseded_dots import NO_TRAIL, Trail, trail_of
-from kvgossip.store.interface import Mark, RowChange
+from kvgossip.model.superseded_dots import NO_TRAIL, SupersededDots, trail_of
+from kvgossip.store.interface import RowChange, RowSummary
 
 
 @dataclass(slots=True)
@@ -24,10 +24,10 @@ class StagedRow(RowChange):
     """True if only the time has changed at which the value expires."""
 
     @property
-    def trail(self) -> Trail:
+    def trail(self) -> SupersededDots:
         return NO_TRAIL if self.entry is None else trail_of(self.entry, self.overtaken)
 
 
-def old_fields(mark: Mark | None) -> tuple[int | None, int]:
+def old_fields(mark: RowSummary | None) -> tuple[int | None, int]:
     """``old_digest`` and ``old_due`` of a row that replaces a committed one with ``mark``, or none."""
     return (None, NEVER) if mark is None else (mark.digest, mark.due)

@@ -9,10 +9,10 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.ids import Key, is_element, whole_of
+from kvgossip.model.ids import Key, collection_of, is_element
 from kvgossip.node.interface.results import Outcome
 from kvgossip.node.write_path.committed_rows import Rows
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Change
 from kvgossip.store.interface import Row, Store
 
@@ -44,7 +44,7 @@ class Transaction:
 class StagedStore:
     """The reads of a store with the staged rows on top of it. ``note`` every change that is staged later."""
 
-    def __init__(self, store: Store, staging: Staging) -> None:
+    def __init__(self, store: Store, staging: GroupCommit) -> None:
         self.digest_seed = staging.seed
         self.get = staging.find
         self._store = store
@@ -60,7 +60,7 @@ class StagedStore:
             index = self._sorted.get(key[0])
             if index is None:
                 continue
-            for one in (key, whole_of(key)) if is_element(key) else (key,):
+            for one in (key, collection_of(key)) if is_element(key) else (key,):
                 at = bisect_left(index, one)
                 if index[at : at + 1] != [one]:
                     index.insert(at, one)

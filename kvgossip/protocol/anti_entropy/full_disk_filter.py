@@ -31,7 +31,7 @@ def is_delete(entry: Carried) -> bool:
         return False
 
 
-class Withholding:
+class FullDiskFilter:
     """The filter of one session. It is applied to finished messages, so the work for each stays bounded."""
 
     def __init__(self, is_peer_full: Callable[[], bool]) -> None:

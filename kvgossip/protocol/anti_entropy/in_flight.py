@@ -80,7 +80,7 @@ class Request:
         return [offer.key for offer in self.message.offers] if isinstance(self.message, Give) else []
 
 
-class Flight:
+class InFlightRequests:
     """The requests of one session, by sequence number."""
 
     def __init__(self, peer: Address, session: int, *, tuning: Tuning, outbox: Outbox, now_ms: int) -> None:

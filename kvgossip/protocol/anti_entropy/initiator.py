@@ -59,14 +59,14 @@ from kvgossip.config import Tuning
 from kvgossip.errors import CorruptRowError, RemoteError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock, peek_stamp
-from kvgossip.model.gc.horizon import FIRST, Frontier
+from kvgossip.model.gc.horizon import FIRST, GcHorizon
 from kvgossip.model.gc.resurrection import DEAD, REPLACED
 from kvgossip.model.ids import Address, Key, Kind, kind_of
-from kvgossip.protocol.anti_entropy.full_disk_filter import Withholding
-from kvgossip.protocol.anti_entropy.in_flight import Flight, Request
+from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter
+from kvgossip.protocol.anti_entropy.in_flight import InFlightRequests, Request
 from kvgossip.protocol.anti_entropy.local_ranges import RangeView
-from kvgossip.protocol.anti_entropy.merkle_diff import Findings, HashKey
-from kvgossip.protocol.anti_entropy.repair_queue import Agenda, ReadRows
+from kvgossip.protocol.anti_entropy.merkle_diff import HashKey, MerkleDiff
+from kvgossip.protocol.anti_entropy.repair_queue import ReadRows, RepairQueue
 from kvgossip.protocol.anti_entropy.request_window import UNLIMITED, PeerLink
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.store.interface import Store
@@ -112,7 +112,7 @@ class Snapshot:
     row_count: int
     clock: NodeClock
     clock_hash: int
-    frontier: Frontier = FIRST
+    frontier: GcHorizon = FIRST
     """The one in effect."""
     is_behind: bool = False
     """True if a later one was heard of."""
@@ -154,10 +154,10 @@ class Exchange:
         self._hash_key = hash_key
         self._drop = drop
         view = RangeView(store, snapshot.salt, rows_listed_max=tuning.rows_listed_max)
-        self._agenda = Agenda(snapshot.session, store=store, load=load, view=view, tuning=tuning)
-        self._findings = Findings(view, self._agenda, hash_key, tuning)
-        self._flight = Flight(peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms)
-        self._withholding = Withholding(is_peer_full)
+        self._agenda = RepairQueue(snapshot.session, store=store, load=load, view=view, tuning=tuning)
+        self._findings = MerkleDiff(view, self._agenda, hash_key, tuning)
+        self._flight = InFlightRequests(peer, snapshot.session, tuning=tuning, outbox=outbox, now_ms=now_ms)
+        self._withholding = FullDiskFilter(is_peer_full)
         self._is_self_full = is_self_full
         self._may_take_clock = True
         self._may_give_clock = True

@@ -21,7 +21,7 @@ from kvgossip.protocol.anti_entropy.hash_ranges import (
 )
 from kvgossip.protocol.anti_entropy.in_flight import Held
 from kvgossip.protocol.anti_entropy.local_ranges import Beside, RangeView
-from kvgossip.protocol.anti_entropy.repair_queue import COMPARED_RANGES_MAX, Agenda
+from kvgossip.protocol.anti_entropy.repair_queue import COMPARED_RANGES_MAX, RepairQueue
 from kvgossip.store.interface import HASH_MAX
 from kvgossip.wire.messages import Compared, ExchangeOpened, Fetch, Fetched, Given
 
@@ -29,10 +29,10 @@ HashKey = Callable[[Key], int]
 """The hash of a key, which is its place in the tree."""
 
 
-class Findings:
+class MerkleDiff:
     """Compares what the peer describes with the committed rows of this node."""
 
-    def __init__(self, view: RangeView, agenda: Agenda, hash_key: HashKey, tuning: Tuning) -> None:
+    def __init__(self, view: RangeView, agenda: RepairQueue, hash_key: HashKey, tuning: Tuning) -> None:
         self._view = view
         self._hash_key = hash_key
         self._agenda = agenda

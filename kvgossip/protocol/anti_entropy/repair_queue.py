@@ -62,7 +62,7 @@ class _Give:
     after: Key | None = None
 
 
-class Agenda:
+class RepairQueue:
     """What is to be compared, fetched and given. ``next_request`` decides the order."""
 
     def __init__(

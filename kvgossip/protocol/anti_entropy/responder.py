@@ -17,7 +17,7 @@ from kvgossip.errors import RemoteError
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import decode_clock, encode_clock
 from kvgossip.model.ids import Address, Key
-from kvgossip.protocol.anti_entropy.full_disk_filter import IsFull, Withholding
+from kvgossip.protocol.anti_entropy.full_disk_filter import FullDiskFilter, IsFull
 from kvgossip.protocol.anti_entropy.hash_ranges import (
     WHOLE,
     Range,
@@ -85,7 +85,7 @@ class _Session:
     opened_ms: int
     is_behind: bool
     """The asking node has missed a frontier: what it gives is judged."""
-    withholding: Withholding
+    withholding: FullDiskFilter
     is_limited: bool
     """True if a bandwidth limit applies, so that it may take very long."""
     brought_count: int = 0
@@ -143,7 +143,7 @@ class _Parcel:
         )
 
 
-class ExchangeAnswers:
+class ExchangeResponder:
     """The sessions that other nodes opened here."""
 
     def __init__(
@@ -214,7 +214,7 @@ class ExchangeAnswers:
                 return
             # With equal clocks the asker shares none, so it could not be told that something was withheld.
             clocks_differ = clock_hash != message.clock_hash
-            withholding = Withholding(lambda: clocks_differ and self._is_full(sender))
+            withholding = FullDiskFilter(lambda: clocks_differ and self._is_full(sender))
             self._sessions[(sender, message.session)] = _Session(
                 opened,
                 view,

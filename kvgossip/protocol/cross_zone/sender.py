@@ -22,7 +22,7 @@ from itertools import count
 
 from kvgossip.config import CHUNK_BYTES, Tuning
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import Trail
+from kvgossip.model.superseded_dots import SupersededDots
 from kvgossip.protocol.cross_zone.receivers import BACKLOG_NOTICE, PROBE, Receivers, Verdict
 from kvgossip.protocol.cross_zone.route import Route
 from kvgossip.protocol.cross_zone.zone_map import ZoneMap
@@ -44,7 +44,7 @@ class _Update:
     """A key that a zone has not acknowledged. Its entry is read when it is sent."""
 
     key: Key
-    trail: Trail
+    trail: SupersededDots
     relay_to: frozenset[str] = frozenset()
     """The zones to which the receiver should forward it."""
     is_repeat: bool = False
@@ -144,7 +144,7 @@ class ZoneSender:
             zone.askers = [address for address in zone.askers if address in self._zone_at]
             self._watch_silence(zone, now_ms)
 
-    def add(self, key: Key, trail: Trail, now_ms: int, *, except_zone: str | None = None) -> None:
+    def add(self, key: Key, trail: SupersededDots, now_ms: int, *, except_zone: str | None = None) -> None:
         """Send the current version of ``key`` to every other zone but ``except_zone``."""
         relayed: dict[str, list[str]] = {}
         for name, zone in self._zones.items():
@@ -157,7 +157,11 @@ class ZoneSender:
                 self._enqueue(zone, _Update(key, trail), now_ms)
 
     def forward(
-        self, sender: Address, zones: Sequence[str], updates: Sequence[tuple[Key, Trail]], now_ms: int
+        self,
+        sender: Address,
+        zones: Sequence[str],
+        updates: Sequence[tuple[Key, SupersededDots]],
+        now_ms: int,
     ) -> None:
         """Relay a durable push from ``sender`` to ``zones``.
 
@@ -186,7 +190,7 @@ class ZoneSender:
         elif not answer.is_reachable and zone.route.relay == relay.name:
             self._drop_route(zone, now_ms)
 
-    def note_replaced(self, key: Key, trail: Trail) -> None:
+    def note_replaced(self, key: Key, trail: SupersededDots) -> None:
         """A peer's version has replaced the entry, and is what a queued update of ``key`` will carry."""
         for zone in self._zones.values():
             update = zone.updates.get(key)
@@ -433,7 +437,7 @@ class ZoneSender:
         for update in updates:
             self._reroute(zone, update.key, update.trail, now_ms)
 
-    def _reroute(self, zone: _Zone, key: Key, trail: Trail, now_ms: int) -> None:
+    def _reroute(self, zone: _Zone, key: Key, trail: SupersededDots, now_ms: int) -> None:
         """Queue a key for ``zone`` alone. Its relay, if it has one, gets the entry by another push."""
         if zone.route.relay is None:
             self._enqueue(zone, _Update(key, trail), now_ms)

@@ -41,7 +41,7 @@ class _Origin(Generic[T]):
     parcels: deque[_Parcel[T]] = field(default_factory=deque)
 
 
-class HeldNews(Generic[T]):
+class DeferredRumors(Generic[T]):
     """``pass_on`` gets the sender and the news that was held back in vain, and the time."""
 
     def __init__(self, tuning: Tuning, pass_on: Callable[[Address, Sequence[T], int], None]) -> None:

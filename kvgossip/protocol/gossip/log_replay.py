@@ -49,7 +49,7 @@ class _Push(NamedTuple):
     sent_ms: int
 
 
-class Missed:
+class LogReplay:
     """``takes_wait`` is False for release 0.3.0, which would forward a push that announces further ones."""
 
     def __init__(

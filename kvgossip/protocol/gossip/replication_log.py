@@ -39,7 +39,7 @@ from kvgossip.protocol.gossip.log_replay import (
     LOG_BYTES_MAX,
     MISSED_SEQUENCES,
     WINDOW_BYTES_MAX,
-    Missed,
+    LogReplay,
     bytes_of,
 )
 from kvgossip.protocol.gossip.rumor_mongering import (
@@ -90,7 +90,7 @@ class _Reader:
     """How far one peer is in the log."""
 
     peer: LogPeer
-    missed: Missed
+    missed: LogReplay
     timer: PushTimer
     began: int
     answered: int
@@ -126,7 +126,7 @@ class _Reader:
         return is_open and self.bytes_in_flight < self.window.size
 
 
-class WriteLog:
+class ReplicationLog:
     """The writes of one start that some peer may lack, and how far each peer is."""
 
     def __init__(
@@ -209,7 +209,7 @@ class WriteLog:
             reader = before.get(peer.address)
             if reader is None or reader.peer != peer:
                 position = positions.get(peer.replica, self._end)
-                missed = Missed(
+                missed = LogReplay(
                     peer.address,
                     self._tuning,
                     self._outbox,

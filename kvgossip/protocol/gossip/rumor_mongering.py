@@ -45,7 +45,7 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Address, Key
-from kvgossip.model.superseded_dots import NO_TRAIL, Trail
+from kvgossip.model.superseded_dots import NO_TRAIL, SupersededDots
 from kvgossip.protocol.flow_control.retransmission import PushTimer
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.peer_selection import choose_at_random
@@ -77,7 +77,7 @@ class Rumor:
     is_scheduled: bool = False
     is_own: bool = False
     """A client wrote it here, and it was not sent to anybody yet."""
-    trail: Trail = NO_TRAIL
+    trail: SupersededDots = NO_TRAIL
 
 
 @dataclass(slots=True)
@@ -181,7 +181,7 @@ class RumorMonger:
         version: int,
         source: Address | None,
         now_ms: int,
-        trail: Trail = NO_TRAIL,
+        trail: SupersededDots = NO_TRAIL,
         *,
         was_held: bool = False,
     ) -> None:

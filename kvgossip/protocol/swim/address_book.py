@@ -33,7 +33,7 @@ class _Acquaintance:
     has_its_word: bool = False
 
 
-class Acquaintances:
+class AddressBook:
     """All addresses that this start has received from or sent to."""
 
     def __init__(self, outbox: Outbox, greatest: Greatest) -> None:

@@ -78,7 +78,7 @@ class _Relayed:
     nack_ms: int
 
 
-class Probing:
+class FailureDetector:
     """Who is asked for a sign of life, and what came of it."""
 
     def __init__(

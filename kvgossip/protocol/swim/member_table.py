@@ -22,7 +22,7 @@ from xxhash import xxh3_64_intdigest
 from kvgossip.config import Tuning
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import Member, MemberRow, MemberState, Standing
+from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.protocol.swim.phi_accrual import PhiHistory
 from kvgossip.protocol.swim.random_set import ReplicaPool
 from kvgossip.protocol.swim.suspicion import Suspicion
@@ -41,7 +41,7 @@ class TrackedMember:
     """A member other than this node."""
 
     member: Member
-    standing: Standing
+    standing: MemberClaim
     is_proven: bool
     changed: int
     """The table's count of changes when this row last changed. Rows that changed last are sent first."""
@@ -84,7 +84,7 @@ class MemberChange:
 
     kind: str
     member: Member
-    standing: Standing
+    standing: MemberClaim
 
 
 class MemberTable:
@@ -99,7 +99,7 @@ class MemberTable:
         spread: Callable[[Record | Claim], None],
     ) -> None:
         self.me = me
-        self.standing = Standing(me.generation)
+        self.standing = MemberClaim(me.generation)
         self.peers: dict[ReplicaId, TrackedMember] = {}
         self.fingerprint = _hash(me, self.standing)
         self.present_count = 1
@@ -140,7 +140,7 @@ class MemberTable:
     def has_live(self) -> bool:
         return bool(self.near) or bool(self.far)
 
-    def has_room_for(self, standing: Standing) -> bool:
+    def has_room_for(self, standing: MemberClaim) -> bool:
         """True if a stranger of that standing would be remembered. A full table takes none that is gone."""
         return len(self.peers) < MEMBERS_MAX or (bool(self._ghosts or self._departed) and standing.is_present)
 
@@ -223,7 +223,7 @@ class MemberTable:
         if me.replica != self.me.replica:
             gone = self.peers.pop(me.replica, None)
             assert gone is None, "a new replica id is nobody's"
-            self._set_own(replace(me, version=1), Standing(me.generation))
+            self._set_own(replace(me, version=1), MemberClaim(me.generation))
             self._is_leaving = False
         else:
             self._set_own(replace(me, version=self.me.version + 1), self.standing)
@@ -280,7 +280,7 @@ class MemberTable:
         elif standing.outranks(peer.standing):
             self._set_standing(peer, standing)
 
-    def hear_of_me(self, version: int, standing: Standing, member: Member | None = None) -> None:
+    def hear_of_me(self, version: int, standing: MemberClaim, member: Member | None = None) -> None:
         """A peer has a record or standing of this node itself, which only this node may change.
 
         If it is newer than this node's own, this node answers with a still newer one. If it is of a later
@@ -352,7 +352,7 @@ class MemberTable:
 
     # -- details
 
-    def _refute(self, claimed: Standing) -> None:
+    def _refute(self, claimed: MemberClaim) -> None:
         try:
             refuted = claimed.refuted()
         except EncodingError:  # a peer lies: only this node raises its incarnation
@@ -364,7 +364,7 @@ class MemberTable:
         self._set_own(self.me, refuted)
         self._spread(Claim(self.me.replica, refuted, NOBODY))
 
-    def _set_own(self, me: Member, standing: Standing) -> None:
+    def _set_own(self, me: Member, standing: MemberClaim) -> None:
         self._add_to_fingerprint(-_hash(self.me, self.standing) + _hash(me, standing))
         self.me, self.standing = me, standing
 
@@ -401,7 +401,7 @@ class MemberTable:
         was_live = peer.is_live
         if is_restart:
             peer.is_proven, peer.phi = True, PhiHistory()
-            self._replace_row(peer, member, Standing(member.generation))
+            self._replace_row(peer, member, MemberClaim(member.generation))
             self._note("restarted", peer)
         else:
             self._replace_row(peer, member, peer.standing)
@@ -413,7 +413,7 @@ class MemberTable:
         if is_restart or has_moved or (peer.is_live and not was_live):
             self._note("alive", peer)
 
-    def _suspect(self, peer: TrackedMember, standing: Standing, by: ReplicaId, now_ms: int) -> None:
+    def _suspect(self, peer: TrackedMember, standing: MemberClaim, by: ReplicaId, now_ms: int) -> None:
         if standing.outranks(peer.standing):
             peer.suspicion = self.suspects[peer.member.replica] = self._new_suspicion(by, now_ms)
             self._replace_row(peer, peer.member, standing)
@@ -425,7 +425,7 @@ class MemberTable:
     def _new_suspicion(self, by: ReplicaId, now_ms: int) -> Suspicion:
         return Suspicion(by, member_count=self.present_count, tuning=self._tuning, now_ms=now_ms)
 
-    def _set_standing(self, peer: TrackedMember, standing: Standing) -> None:
+    def _set_standing(self, peer: TrackedMember, standing: MemberClaim) -> None:
         was_live, old = peer.is_live, peer.standing
         peer.is_proven |= standing.state is MemberState.ALIVE
         self._replace_row(peer, peer.member, standing)
@@ -436,7 +436,7 @@ class MemberTable:
         elif standing.state is not old.state:
             self._note(standing.state.name.lower(), peer)
 
-    def _replace_row(self, peer: TrackedMember, member: Member, standing: Standing) -> None:
+    def _replace_row(self, peer: TrackedMember, member: Member, standing: MemberClaim) -> None:
         self._add_to_fingerprint(-_hash(peer.member, peer.standing) + _hash(member, standing))
         self.present_count += standing.is_present - peer.standing.is_present
         peer.member, peer.standing = member, standing
@@ -496,7 +496,7 @@ class MemberTable:
         self.fingerprint = (self.fingerprint + difference) & _U64_MASK
 
 
-def _hash(member: Member, standing: Standing) -> int:
+def _hash(member: Member, standing: MemberClaim) -> int:
     """The hash of what two nodes must agree on; 0 for a member that is forgotten."""
     if standing.state is MemberState.FORGOTTEN:
         return 0

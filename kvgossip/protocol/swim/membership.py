@@ -22,7 +22,7 @@ from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import Member, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.dissemination import MemberNewsQueue
-from kvgossip.protocol.swim.failure_detector import Probing
+from kvgossip.protocol.swim.failure_detector import FailureDetector
 from kvgossip.protocol.swim.local_health import LocalHealth
 from kvgossip.protocol.swim.member_table import MemberTable, addresses, claim_about
 from kvgossip.protocol.swim.peer_sampling import PeerChoice
@@ -71,7 +71,7 @@ class Membership:
         self.choice = PeerChoice(self.table, tuning=tuning, rng=rng)
         self.news = MemberNewsQueue(tuning, outbox, self.choice.addresses)
         self.gossip = MemberGossip(self.table, tuning=tuning, rng=rng, outbox=outbox)
-        self.probing = Probing(
+        self.probing = FailureDetector(
             self.table,
             self.health,
             tuning=tuning,

@@ -20,7 +20,7 @@ Ask = Callable[[Endpoint, str], Awaitable[list[str] | None]]
 """Which addresses the peer at an endpoint finds for a host; None if it cannot say."""
 
 
-class Whereabouts:
+class AddressDiscovery:
     """The host that a node advertises."""
 
     def __init__(self, host: str, ask: Ask, move: Callable[[str, str], None]) -> None:

@@ -8,7 +8,7 @@ from typing import Protocol
 from kvgossip.runtime.listeners.accept_drain import accept_last
 from kvgossip.runtime.listeners.lingering_close import UNREAD_TIMEOUT_S
 from kvgossip.runtime.transport.websocket import BACKLOG
-from kvgossip.security.tls.acceptor import Door
+from kvgossip.security.tls.acceptor import TlsAcceptor
 from kvgossip.security.tls.contexts import PortTls
 
 CONNECTIONS_MAX = 1_000
@@ -48,7 +48,9 @@ class Front(Protocol):
 class ClientListener:
     """Serves one port until it is closed. ``acceptor`` accepts from ``listening``."""
 
-    def __init__(self, listening: socket.socket, acceptor: asyncio.Server | Door, connections: Front) -> None:
+    def __init__(
+        self, listening: socket.socket, acceptor: asyncio.Server | TlsAcceptor, connections: Front
+    ) -> None:
         self._listening = listening
         self._listener = acceptor
         self._connections = connections
@@ -72,7 +74,7 @@ class ClientListener:
         self._connections.abort()
 
     async def _open(self, arrived: list[socket.socket]) -> None:
-        if isinstance(self._listener, Door):
+        if isinstance(self._listener, TlsAcceptor):
             for sock in arrived:
                 self._listener.admit(sock)
             await self._listener.settle(LAST_LINGER_S)
@@ -89,7 +91,7 @@ async def listen(
     if tls is None:
         server = await asyncio.get_running_loop().create_server(connections, sock=listening, backlog=BACKLOG)
         return ClientListener(listening, server, connections)
-    door = Door(
+    door = TlsAcceptor(
         listening,
         connections,
         context=lambda: tls.server_context,

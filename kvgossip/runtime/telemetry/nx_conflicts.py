@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_ms
-from kvgossip.model.crdt.counter import CountedEntry, latest_sibling
+from kvgossip.model.crdt.counter import CounterEntry, latest_sibling
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Event
@@ -50,9 +50,9 @@ class NxConflicts:
 
     def _examine(self, key: Key, entry: Entry | None) -> None:
         dot, expires_ms = self._tracked[key]
-        entry = entry.plain if isinstance(entry, CountedEntry) else entry
+        entry = entry.plain if isinstance(entry, CounterEntry) else entry
         has_lost = False
-        if isinstance(entry, KvEntry):
+        if isinstance(entry, LwwRegister):
             if entry.dot == dot and entry.value is not None:
                 self._tracked[key] = dot, entry.value.expires_ms
                 return
@@ -60,7 +60,7 @@ class NxConflicts:
             has_lost = (
                 is_nx and entry.dot.writer != dot.writer and not 0 < expires_ms <= stamp_ms(entry.stamp)
             )
-        elif isinstance(entry, MvEntry) and any(sibling.dot == dot for sibling in entry.siblings):
+        elif isinstance(entry, MvRegister) and any(sibling.dot == dot for sibling in entry.siblings):
             latest = latest_sibling(entry, 0)
             if latest is not None and latest.dot == dot:
                 return

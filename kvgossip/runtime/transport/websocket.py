@@ -55,7 +55,7 @@ from kvgossip.runtime.invitations.server import INVITATIONS_PATH, Inviting
 from kvgossip.runtime.transport import tcp
 from kvgossip.runtime.transport.compression import Compression
 from kvgossip.runtime.transport.remote_lookup import NAMES_PATH, NameQuestion
-from kvgossip.security.tls.acceptor import Door, limit_backlog
+from kvgossip.security.tls.acceptor import TlsAcceptor, limit_backlog
 from kvgossip.security.tls.certificate import hash_seen_by_acceptor, hash_seen_by_dialler
 from kvgossip.security.tls.contexts import PortTls
 
@@ -366,14 +366,14 @@ class PeerListener:
         self._accept = accept
         self._question = question
         self._server = web.Server(self._handle, access_log=None, logger=_silent, tcp_keepalive=False)
-        self._listening: asyncio.Server | Door | None = None
+        self._listening: asyncio.Server | TlsAcceptor | None = None
         self._opening: dict[web.RequestHandler, asyncio.TimerHandle] = {}
         self._openings_failed = 0
 
     @property
     def openings_failed(self) -> int:
         """Connections that never became a link: too slow, not a WebSocket, or refused."""
-        at_the_door = self._listening.failed_count if isinstance(self._listening, Door) else 0
+        at_the_door = self._listening.failed_count if isinstance(self._listening, TlsAcceptor) else 0
         return self._openings_failed + at_the_door
 
     async def start(self, sock: socket.socket) -> None:
@@ -383,7 +383,7 @@ class PeerListener:
             loop = asyncio.get_running_loop()
             self._listening = await loop.create_server(self._new_connection, sock=sock, backlog=BACKLOG)
             return
-        self._listening = Door(
+        self._listening = TlsAcceptor(
             sock,
             self._new_connection,
             context=lambda: tls.server_context,
@@ -396,7 +396,7 @@ class PeerListener:
         """Take no more connections, and end those that are left, within ``CLOSE_TIMEOUT_S``."""
         if self._listening is not None:
             self._listening.close()
-        if isinstance(self._listening, Door):
+        if isinstance(self._listening, TlsAcceptor):
             await self._listening.settle(0)
         for connection, timer in self._opening.items():
             timer.cancel()

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from kvgossip.model.permissions import Rights
+from kvgossip.model.permissions import Permissions
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,4 +12,4 @@ class Account:
     name: str
     proof: str
     """The hash of the password or the token that was shown. The account may have others."""
-    rights: Rights
+    rights: Permissions

@@ -28,7 +28,7 @@ from pathlib import Path
 from shlex import quote
 
 from kvgossip.errors import LocalError
-from kvgossip.model.permissions import Act, Right, RightError, Rights
+from kvgossip.model.permissions import Act, Permission, Permissions, RightError
 from kvgossip.security.auth.password_hash import PasswordHash, ProofError, check_token_hash, composed
 from kvgossip.security.files import replace_lone_cr
 
@@ -61,7 +61,7 @@ class Listed:
     passwords: tuple[str, ...]
     """Hashes, as the file has them, and so are those of ``tokens``."""
     tokens: tuple[str, ...]
-    rights: Rights
+    rights: Permissions
     first: int
     """The index of its first line."""
     last: int
@@ -145,9 +145,9 @@ def check_name(name: str) -> str:
     return name
 
 
-def parse_right(line: str) -> Right:
+def parse_right(line: str) -> Permission:
     """Raises ``RightError``."""
-    right = Right.parse(" ".join(line.split(None, 1)))
+    right = Permission.parse(" ".join(line.split(None, 1)))
     try:
         right.prefix.encode()
     except UnicodeEncodeError:
@@ -155,7 +155,7 @@ def parse_right(line: str) -> Right:
     return right
 
 
-def line_of(right: Right) -> str:
+def line_of(right: Permission) -> str:
     """A right as the file has it."""
     line = str(right)
     is_plain = _COMMENT not in line or line.startswith(f"{right.act} {_QUOTE}")
@@ -215,7 +215,7 @@ class _Reader:
                 self.name,
                 tuple(self._passwords),
                 tuple(self._tokens),
-                Rights(self._rights),
+                Permissions(self._rights),
                 self._first,
                 self._last,
             )
@@ -225,7 +225,7 @@ class _Reader:
         self._first = self._last = index
         self._passwords: list[str] = []
         self._tokens: list[str] = []
-        self._rights: list[Right] = []
+        self._rights: list[Permission] = []
 
     def _new_name(self, text: str) -> str:
         try:

@@ -6,7 +6,7 @@ Nothing here changes. When the file does, another reading takes its place as a w
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from kvgossip.model.permissions import Rights
+from kvgossip.model.permissions import Permissions
 from kvgossip.security.auth.account import Account
 from kvgossip.security.auth.accounts_file import Listed
 from kvgossip.security.auth.password_hash import token_hash
@@ -32,7 +32,7 @@ class Changes(NamedTuple):
         return fields
 
 
-class AccountsInForce:
+class ActiveAccounts:
     """Finds accounts. No question takes longer the more accounts there are."""
 
     def __init__(self, listed: Mapping[str, Listed]) -> None:
@@ -49,7 +49,7 @@ class AccountsInForce:
         found = self._by_token.get(token_hash(token))
         return found if found is not None and name in (None, found.name) else None
 
-    def rights_of(self, name: str, proof: str) -> Rights | None:
+    def rights_of(self, name: str, proof: str) -> Permissions | None:
         """What an account may do; None if it does not exist, or no longer proves itself like this."""
         listed = self.listed.get(name)
         return listed.rights if listed is not None and proof in listed.proofs else None
@@ -67,7 +67,7 @@ class AccountsInForce:
             return (), False  # then no guess takes any time
         return self._with_password[lot % len(self._with_password)], False
 
-    def changes_to(self, other: "AccountsInForce") -> Changes:
+    def changes_to(self, other: "ActiveAccounts") -> Changes:
         """What has to be done to get ``other``."""
         before, after = self.listed, other.listed
         return Changes(

@@ -13,17 +13,17 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from time import monotonic
 
-from kvgossip.model.permissions import Right
+from kvgossip.model.permissions import Permission
 from kvgossip.security.auth.account import Account
 from kvgossip.security.auth.accounts_file import AccountsError, UnreadableError, read_accounts
-from kvgossip.security.auth.active_accounts import AccountsInForce
+from kvgossip.security.auth.active_accounts import ActiveAccounts
 from kvgossip.security.auth.credential_cache import KnownClients
 from kvgossip.security.auth.credentials import Credentials, CredentialsError
 from kvgossip.security.auth.errors import Refusal, UnknownClientError
-from kvgossip.security.auth.password_verifier import Guesses, ReportEvent
+from kvgossip.security.auth.password_verifier import PasswordVerifier, ReportEvent
 from kvgossip.security.files import WatchedFiles
 
-__all__ = ["Guard", "Refusal", "ReportEvent", "UnknownClientError"]
+__all__ = ["Authenticator", "Refusal", "ReportEvent", "UnknownClientError"]
 
 LOOK_S = 1.0
 """How often the file is looked at."""
@@ -33,7 +33,7 @@ SETTLE_S = 0.1
 _log = logging.getLogger("kvgossip.security")
 
 
-class Guard:
+class Authenticator:
     """The accounts of a node. ``keep_current`` runs as long as the node."""
 
     def __init__(
@@ -51,8 +51,8 @@ class Guard:
         self._report = report
         self._pause = pause
         self._watched = WatchedFiles([path])
-        self._known = KnownClients(AccountsInForce(read_accounts(path)))
-        self._guesses = Guesses(self._known, report, clock=clock, pause=pause)
+        self._known = KnownClients(ActiveAccounts(read_accounts(path)))
+        self._guesses = PasswordVerifier(self._known, report, clock=clock, pause=pause)
         self._trouble: AccountsError | None = None
         """Why the file was not taken over the last time."""
         self._hooks: list[Callable[[], None]] = []
@@ -111,7 +111,7 @@ class Guard:
             self.refused[error.why] += 1
             raise
 
-    def may(self, account: Account, needed: Right) -> bool:
+    def may(self, account: Account, needed: Permission) -> bool:
         """True if ``account``, found earlier, still exists, proves itself as before, and has the right."""
         rights = self._known.in_force.rights_of(account.name, account.proof)
         return rights is not None and rights.allows(needed)
@@ -138,7 +138,7 @@ class Guard:
         """Put the accounts of the file in force, if it can be used."""
         try:
             before = self._known.in_force.listed
-            read = await asyncio.to_thread(lambda: AccountsInForce(read_accounts(self._path, before)))
+            read = await asyncio.to_thread(lambda: ActiveAccounts(read_accounts(self._path, before)))
         except AccountsError as error:
             if str(error) != str(self._trouble):
                 self._report("accounts-refused", {"reason": f"{error}; the previous accounts stay in force"})

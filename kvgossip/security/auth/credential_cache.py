@@ -12,14 +12,14 @@ from hashlib import blake2b
 from os import urandom
 
 from kvgossip.security.auth.account import Account
-from kvgossip.security.auth.active_accounts import AccountsInForce
+from kvgossip.security.auth.active_accounts import ActiveAccounts
 from kvgossip.security.auth.credentials import Credentials
 
 HEADERS_MAX = 10_000
 
 
 class KnownClients:
-    def __init__(self, in_force: AccountsInForce) -> None:
+    def __init__(self, in_force: ActiveAccounts) -> None:
         self.in_force = in_force
         self._key = urandom(32)
         self._headers: dict[bytes, Account] = {}
@@ -50,13 +50,13 @@ class KnownClients:
         account = self._proven[self.hash_of(*shown)] = Account(name, proof, rights)
         return account
 
-    def take_over(self, read: AccountsInForce) -> None:
+    def take_over(self, read: ActiveAccounts) -> None:
         """Put other accounts in force. Those whose password is the same need not prove it again."""
         self.in_force = read
         self._headers, self._proven = _still_valid(self._headers, read), _still_valid(self._proven, read)
 
 
-def _still_valid(known: dict[bytes, Account], read: AccountsInForce) -> dict[bytes, Account]:
+def _still_valid(known: dict[bytes, Account], read: ActiveAccounts) -> dict[bytes, Account]:
     """Those accounts that prove themselves as before, with their present rights."""
     return {
         shown: Account(account.name, account.proof, rights)

@@ -28,7 +28,7 @@ class _Place:
     """When the next guess may be looked at."""
 
 
-class Brake:
+class LoginThrottle:
     """Counts the wrong guesses of each place. ``now_s`` comes from a clock that never goes back."""
 
     def __init__(self) -> None:

@@ -22,7 +22,7 @@ from kvgossip.security.auth.account import Account
 from kvgossip.security.auth.credential_cache import KnownClients
 from kvgossip.security.auth.credentials import Credentials
 from kvgossip.security.auth.errors import Refusal, UnknownClientError
-from kvgossip.security.auth.login_throttle import Brake, place_of
+from kvgossip.security.auth.login_throttle import LoginThrottle, place_of
 from kvgossip.security.auth.password_hash import PasswordHash
 
 HELD_S_MAX = 2.0
@@ -38,7 +38,7 @@ ReportEvent = Callable[[str, dict[str, str | int]], None]
 """Takes the name of a log event and its fields."""
 
 
-class Guesses:
+class PasswordVerifier:
     """Looks at one guess at a time."""
 
     def __init__(
@@ -53,7 +53,7 @@ class Guesses:
         self._report = report
         self._clock = clock
         self._pause = pause
-        self._brake = Brake()
+        self._brake = LoginThrottle()
         self._wrong: OrderedDict[bytes, None] = OrderedDict()
         """The latest wrong ones, by the hash of the place and of what was shown."""
         self._waiting: Counter[bytes] = Counter()

@@ -32,7 +32,7 @@ _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 MakeProtocol = Callable[[], asyncio.Protocol]
 
 
-class Door:
+class TlsAcceptor:
     """Accepts from ``listening`` and makes a protocol for each connection, once that is open."""
 
     def __init__(

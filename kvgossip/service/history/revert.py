@@ -13,7 +13,7 @@ from time import monotonic
 from kvgossip.errors import KvGossipError
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.record import records_of
-from kvgossip.model.ids import COLLECTIONS, Key, Kind, name_of, whole_of
+from kvgossip.model.ids import COLLECTIONS, Key, Kind, collection_of, name_of
 from kvgossip.model.permissions import Act
 from kvgossip.node.interface.results import Written
 from kvgossip.node.read_path.range_delete import BYTES_TOGETHER
@@ -183,7 +183,9 @@ async def _find_collections(caller: Caller, prefix: bytes) -> list[Key]:
     found: list[Key] = []
     for kind in COLLECTIONS:
         scan = ranges.scan_names(caller, kind, prefix)
-        found += (await ranges.read_page(caller, scan, COLLECTIONS_MAX, lambda view: whole_of(view.key)))[0]
+        found += (
+            await ranges.read_page(caller, scan, COLLECTIONS_MAX, lambda view: collection_of(view.key))
+        )[0]
     return found
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from math import inf
 
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, element_name, elements_of, make_element, make_whole
+from kvgossip.model.ids import Key, Kind, element_name, elements_of, make_collection_key, make_element
 from kvgossip.model.permissions import Act
 from kvgossip.node.read_path.range_delete import RangeDelete
 from kvgossip.node.read_path.scan import COUNTED_ROWS, Scan
@@ -21,7 +21,7 @@ def open_collection(keyspace: Keyspace, kind: Kind, name: bytes, act: Act = Act.
     """Return the key of a hash or set, which may be empty. Raises ``WrongTypeError``."""
     if keyspace.read(keyspace.key_of(name, act)).value is not None:
         raise WrongTypeError
-    whole = make_whole(kind, name)
+    whole = make_collection_key(kind, name)
     if (yield from keyspace.has_elements(Kind.MAP if kind is Kind.SET else Kind.SET, name)):
         hides_it = kind is Kind.MAP and (yield from keyspace.has_elements(kind, name))
         if not hides_it:
@@ -112,7 +112,7 @@ def delete_collections(keyspace: Keyspace, name: bytes) -> Steps[bool]:
     for kind in TYPES[1:]:
         if (yield from keyspace.has_elements(kind, name)):
             has_deleted = True
-            yield from delete_range(keyspace, Scan(elements_of(make_whole(kind, name))[0]))
+            yield from delete_range(keyspace, Scan(elements_of(make_collection_key(kind, name))[0]))
     return has_deleted
 
 

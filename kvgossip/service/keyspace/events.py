@@ -4,8 +4,8 @@ They come from a watch, which reports states. So changes in quick succession app
 every write of a string is ``set``, whatever command made it.
 """
 
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.ids import Kind, is_element, is_whole, whole_of
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.ids import Kind, collection_of, is_element, is_whole
 from kvgossip.service.caller import Caller, check_ready
 from kvgossip.service.errors import OperationError, Reason
 from kvgossip.service.keyspace.keyspace import TYPES, Keyspace
@@ -44,7 +44,7 @@ class KeyEvents:
             if event.name == "reset":
                 raise OperationError(Reason.BEHIND, f"notifications were lost, because {event.reason}")
             if event.view is not None:
-                key = whole_of(event.view.key) if is_element(event.view.key) else event.view.key
+                key = collection_of(event.view.key) if is_element(event.view.key) else event.view.key
                 names = _names_of(event)
                 found |= dict.fromkeys((key[1:], name) for name in names)
                 if names in (["hdel"], ["srem"]):
@@ -69,7 +69,9 @@ def _names_of(event: Event) -> list[str]:
     view = event.view
     assert view is not None
     expires_ms = (
-        view.entry.end.at_ms if isinstance(view.entry, EndRow) else view.value and view.value.expires_ms
+        view.entry.end.at_ms
+        if isinstance(view.entry, CollectionExpiry)
+        else view.value and view.value.expires_ms
     )
     if is_element(view.key):
         return [_OF_ELEMENTS[Kind(view.key[0])][view.value is None]]

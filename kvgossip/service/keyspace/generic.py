@@ -7,7 +7,7 @@ from xxhash import xxh3_128
 from kvgossip.config import STAMP_MS_MAX
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
 from kvgossip.model.encoding.entries import decode_entry
-from kvgossip.model.ids import Key, Kind, elements_of, make_whole
+from kvgossip.model.ids import Key, Kind, elements_of, make_collection_key
 from kvgossip.model.permissions import Act
 from kvgossip.node.read_path.scan import STEP_ROWS, Scan
 from kvgossip.node.read_path.view import View, expiry_ms, find_end, view_of
@@ -47,7 +47,7 @@ def find(keyspace: Keyspace, name: bytes) -> Steps[Found | None]:
         return Found(keyspace.key_of(name), value.expires_ms)
     if kind is None:
         return None
-    whole = make_whole(kind, name)
+    whole = make_collection_key(kind, name)
     return Found(whole, expiry_ms(find_end(keyspace.rows, whole), keyspace.wall_ms))
 
 
@@ -87,7 +87,7 @@ def copy(keyspace: Keyspace, source: Found, name: bytes) -> Steps[None]:
         detail = f"at most {COPIED_MAX} elements can be copied or renamed; copy them with HSCAN or SSCAN"
         raise OperationError(Reason.TOO_MANY_CHANGES, detail)
     whole, items = (
-        make_whole(Kind(source.key[0]), name),
+        make_collection_key(Kind(source.key[0]), name),
         (yield from collections.get_all(keyspace, source.key)),
     )
     for element in items:  # the new name may be too long for one of them
@@ -103,7 +103,7 @@ def count_elements(keyspace: Keyspace, name: bytes, count_max: int) -> Steps[int
     total = 0
     for kind in TYPES[1:]:
         if total < count_max and (yield from keyspace.has_elements(kind, name)):
-            total += yield from collections.count(keyspace, make_whole(kind, name), count_max)
+            total += yield from collections.count(keyspace, make_collection_key(kind, name), count_max)
     return total
 
 
@@ -123,7 +123,7 @@ def read_state(keyspace: Keyspace, name: bytes) -> Steps[State]:
     if not size:
         check_complete(keyspace.caller)
     for kind in TYPES[1:] if keyspace.may_be_collection(name) else ():
-        scan = Scan(elements_of(make_whole(kind, name))[0])
+        scan = Scan(elements_of(make_collection_key(kind, name))[0])
         while not scan.is_done:
             end = find_end(keyspace.rows, scan.prefix)
             for key, data in scan.raw_step(keyspace.rows, STEP_ROWS):

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from random import choice, getrandbits
 
-from kvgossip.model.ids import ID_MAX, Key, Kind, elements_of, is_element, whole_of
+from kvgossip.model.ids import ID_MAX, Key, Kind, collection_of, elements_of, is_element
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.read_path.view import View
 from kvgossip.service.completeness import check_complete
@@ -34,7 +34,7 @@ def list_names(
     prefix = _valid_part(prefix)
     start, left = _find_position(keyspace, cursor, b""), count
     if start and is_element(start):  # the elements from there on may have been removed
-        start = whole_of(start)
+        start = collection_of(start)
     for kind in sorted(TYPES):
         if kind is not Kind.KV and not keyspace.may_be_collection(prefix):
             break
@@ -44,7 +44,7 @@ def list_names(
             for view in keyspace.step(scan):
                 if left == 0:
                     return _cursor_at(keyspace, view.key)
-                name = (view.key if kind is Kind.KV else whole_of(view.key))[1:]
+                name = (view.key if kind is Kind.KV else collection_of(view.key))[1:]
                 if kind is Kind.KV or not (yield from _is_hidden(keyspace, kind, name)):
                     visit(kind, name)
                 left = None if left is None else left - 1
@@ -109,7 +109,7 @@ def pick_name(keyspace: Keyspace) -> Steps[bytes | None]:
         name
         for key in keys
         if key[0] in TYPES
-        and rights.may_read(name := (whole_of(key) if is_element(key) else key)[1:])
+        and rights.may_read(name := (collection_of(key) if is_element(key) else key)[1:])
         and keyspace.read(key).value is not None
     ]
     cursor = 0

@@ -6,7 +6,7 @@ Reads are plain calls: they cannot wait.
 """
 
 from kvgossip.config import SIBLINGS_MAX
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.node.interface.results import Refusal
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.history import Operation, Outcome
@@ -28,7 +28,7 @@ class AvailableAlone(Checker):
             return
         if operation.refusal is Refusal.PRECONDITION_FAILED and operation.condition is not None:
             return  # PreconditionsHold checks whether it had failed
-        siblings = operation.before.siblings if isinstance(operation.before, MvEntry) else ()
+        siblings = operation.before.siblings if isinstance(operation.before, MvRegister) else ()
         if operation.refusal is Refusal.TOO_MANY_SIBLINGS and len(siblings) >= SIBLINGS_MAX // 2:
             return  # the other siblings may have been staged
         raise self.fail(

@@ -4,7 +4,7 @@ They have one name and one secret, and the one knows the other's address from a 
 node may have seeds in both.
 """
 
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.disk_oracle import Durable
 from kvgossip.sim.world.registers import Register
@@ -27,4 +27,4 @@ class ClustersStayApart(Checker):
 
 def _writers(entry: Register) -> list[int]:
     """Who has written the values. What a client has seen elsewhere may have come along in its context."""
-    return [entry.dot.writer] if isinstance(entry, KvEntry) else [s.dot.writer for s in entry.siblings]
+    return [entry.dot.writer] if isinstance(entry, LwwRegister) else [s.dot.writer for s in entry.siblings]

@@ -7,7 +7,7 @@ checks that nothing is missing, and ``WritesSupersede`` that nothing is left ove
 write that no client made or that was refused.
 """
 
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.disk_oracle import Durable
 from kvgossip.sim.world.disk_view import DiskWrite, writes_in
@@ -33,7 +33,7 @@ class Convergence(Checker):
             if entry is None:
                 raise self.fail(f"no node holds {operation.key!r} after {operation}")
             rank = kv_rank(operation.dot, operation.stamp, operation.value)
-            if isinstance(entry, KvEntry) and entry_rank(entry) < rank:
+            if isinstance(entry, LwwRegister) and entry_rank(entry) < rank:
                 raise self.fail(f"all nodes hold {entry}, which is less than {operation}")
         for key, entry in first.rows.items():
             for write in writes_in(key, entry):

@@ -11,9 +11,9 @@ counter whose tombstone was collected on disks that have all been replaced since
 
 from collections.abc import Sequence
 
-from kvgossip.model.crdt.counter import CountedEntry, shown_value
+from kvgossip.model.crdt.counter import CounterEntry, shown_value
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
+from kvgossip.model.crdt.expiry import CollectionExpiry
 from kvgossip.model.ids import Key, Kind, is_whole
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.counter_operations import Op, TallyChange
@@ -47,7 +47,7 @@ class ChangesAddUp(Checker):
                     raise self.fail(f"{state.node} shows {found} of {key!r}, not one of {wanted}: {entry}")
 
     def _shown(self, key: Key, entry: Entry | None) -> int | None:
-        if isinstance(entry, EndRow):
+        if isinstance(entry, CollectionExpiry):
             return entry.end.at_ms
         shown = shown_value(entry, self._history.wall_ms())
         return (0 if is_whole(key) else None) if shown is None else int(shown.body or b"0")
@@ -55,7 +55,7 @@ class ChangesAddUp(Checker):
     def _are_resets_erased(self, key: Key) -> bool:
         """True if a tombstone of a counter was collected, and no disk is left on which that happened."""
         left = [row for disk in self._ledger.disks.values() for row in disk.collected.get(key, ())]
-        rows = [row for row, _ in self._ledger.collected.get(key, ()) if isinstance(row, CountedEntry)]
+        rows = [row for row, _ in self._ledger.collected.get(key, ()) if isinstance(row, CounterEntry)]
         return any(row.is_tombstone and row not in left for row in rows)
 
     def _expected(self, key: Key, changes: Sequence[TallyChange]) -> list[int | None]:

@@ -8,7 +8,7 @@ superseded), early is not. And a dot names one write for ever, whatever was copi
 from collections.abc import Iterable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker
 from kvgossip.sim.world.disk_oracle import Durable, dots_covered
@@ -68,7 +68,7 @@ class DurableBeforeSeen(Checker):
                 is_same = write.same_as(issued) or self._ledger.is_grave(write)
                 if not is_same and self._ledger.expired_value(write) is None:
                     raise self.fail(f"{write.dot} names {issued}, and at {durable.node} {write}")
-            if isinstance(change.written, MvEntry):
+            if isinstance(change.written, MvRegister):
                 self._check_issued(durable.node, change.written.cover.last_dots())
         self._check_issued(durable.node, dots_covered(durable.old_clock, durable.new_clock))
 
@@ -77,7 +77,7 @@ class DurableBeforeSeen(Checker):
         for write in writes_in(key, entry):
             if not holds_or_supersedes(row, write.dot, write.stamp, write.value):
                 raise self.fail(f"{where} of {node} shows {write.dot} of {key!r}, but its disk holds {row}")
-        if not isinstance(entry, MvEntry) or not isinstance(row, MvEntry):
+        if not isinstance(entry, MvRegister) or not isinstance(row, MvRegister):
             return
         if not row.cover.includes(entry.cover):
             raise self.fail(f"{where} of {node} has seen {entry.cover}, but its disk {row.cover}")

@@ -20,6 +20,6 @@ class LiveValuesStay(Checker):
                     raise self.fail(f"{durable.node} took {value} of {change.key!r} for expired")
         for key, old in durable.removals:
             row = self._ledger.row(durable.node, key)
-            for write in writes_in(key, old.husked(self._history.wall_ms())):
+            for write in writes_in(key, old.after_expiry(self._history.wall_ms())):
                 if not holds_or_supersedes(row, write.dot, write.stamp, write.value):
                     raise self.fail(f"{durable.node} removed {old} of {key!r}, which nothing had deleted")

@@ -6,7 +6,7 @@ been replaced by a write that may do so (``sim/world/causality.py`` decides whic
 up in the order; ``WritesSupersede`` checks that for local writes.
 """
 
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.disk_oracle import Durable
@@ -17,8 +17,8 @@ from kvgossip.sim.world.lww_order import went_down
 class NoUnseenLoss(Checker):
     def on_durable(self, durable: Durable) -> None:
         for key, old, new, _, _ in durable.changes:
-            if isinstance(new, MvEntry):
-                if isinstance(old, MvEntry):
+            if isinstance(new, MvRegister):
+                if isinstance(old, MvRegister):
                     self._check_change(durable.node, key, old, new)
                 self._check_known(durable.node, key, new)
             elif went_down(old, new) and not self._ledger.is_local(durable, new.dot):
@@ -28,17 +28,17 @@ class NoUnseenLoss(Checker):
         for state in states:
             for key, entry in state.rows.items():
                 whole = self._ledger.with_forgotten(key, entry)
-                if isinstance(whole, MvEntry):
+                if isinstance(whole, MvRegister):
                     self._check_known(state.node, key, whole)
 
-    def _check_change(self, node: str, key: Key, old: MvEntry, new: MvEntry) -> None:
+    def _check_change(self, node: str, key: Key, old: MvRegister, new: MvRegister) -> None:
         if not new.cover.includes(old.cover):
             raise self.fail(f"what {node} has seen of {key!r} went back: {old} and then {new}")
         for dot, value in ((s.dot, s.value) for s in old.siblings):
             if self._causality.is_lost(key, dot, value, new):
                 raise self.fail(f"{node} dropped {dot} of {key!r}, {value}: nobody who saw it replaced it")
 
-    def _check_known(self, node: str, key: Key, entry: MvEntry) -> None:
+    def _check_known(self, node: str, key: Key, entry: MvRegister) -> None:
         """Check that every acknowledged write that the entry has seen is there, or was replaced."""
         for operation in self._history.of_key(key):
             if operation.outcome is not Outcome.ACKED or not entry.cover.covers(operation.dot):

@@ -11,8 +11,8 @@ tell it from a new one, so it counts as new.
 from collections import defaultdict
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.disk_oracle import Durable, Ledger
@@ -21,15 +21,15 @@ from kvgossip.sim.world.history import History, Operation, Outcome
 from kvgossip.sim.world.lww_order import entry_rank, kv_rank
 from kvgossip.sim.world.registers import Register
 
-Seen = defaultdict[tuple[str, Key], dict[int, Operation]]
+WatchToken = defaultdict[tuple[str, Key], dict[int, Operation]]
 """By node and key: the acknowledged deletes that the node has once held, by their number."""
 
 
 class NoResurrection(Checker):
     def __init__(self, history: History, ledger: Ledger) -> None:
         super().__init__(history, ledger)
-        self._on_disk: Seen = defaultdict(dict)
-        self._read: Seen = defaultdict(dict)
+        self._on_disk: WatchToken = defaultdict(dict)
+        self._read: WatchToken = defaultdict(dict)
         """The deletes that reads have shown. Reads may lag behind the disk, but must never go back."""
 
     def on_durable(self, durable: Durable) -> None:
@@ -63,14 +63,14 @@ class NoResurrection(Checker):
                 if entry is not None and self._shows_covered(operation, entry):
                     raise self.fail(f"at the end {state.node} shows {entry}, which {operation} had covered")
 
-    def _learn(self, memory: Seen, node: str, key: Key, entry: Register) -> None:
+    def _learn(self, memory: WatchToken, node: str, key: Key, entry: Register) -> None:
         seen = memory[node, key]
         for operation in self._history.of_key(key):
             is_acked_delete = operation.is_delete and operation.outcome is Outcome.ACKED
             if is_acked_delete and operation.number not in seen and self._holds(operation, entry):
                 seen[operation.number] = operation
 
-    def _check(self, memory: Seen, node: str, key: Key, entry: Register) -> None:
+    def _check(self, memory: WatchToken, node: str, key: Key, entry: Register) -> None:
         for operation in memory[node, key].values():
             if operation.outcome is Outcome.ACKED and self._shows_covered(operation, entry):
                 raise self.fail(f"{node} held {operation} and shows {entry} again")
@@ -81,7 +81,7 @@ class NoResurrection(Checker):
         A client that was shown an ``mv`` delete at another node may have covered its dot here before the
         delete itself arrived. So the entry must also cover what the delete covered, and hide it.
         """
-        if isinstance(entry, KvEntry):
+        if isinstance(entry, LwwRegister):
             return entry_rank(entry) >= kv_rank(delete.dot, delete.stamp, None)
         if not entry.cover.covers(delete.dot) or not entry.cover.includes(_covered_by(delete)):
             return False
@@ -89,7 +89,7 @@ class NoResurrection(Checker):
 
     def _shows_covered(self, delete: Operation, entry: Register) -> bool:
         """True if a reader sees a value that this delete covered."""
-        if isinstance(entry, KvEntry):
+        if isinstance(entry, LwwRegister):
             is_less = entry_rank(entry) < kv_rank(delete.dot, delete.stamp, None)
             return entry.value is not None and is_less and not self._was_unseen(delete, entry.dot)
         covered = _covered_by(delete)
@@ -100,7 +100,7 @@ class NoResurrection(Checker):
         return self._ledger.was_unseen(dot, DiskWrite(delete.dot, delete.key, delete.stamp, None, None))
 
 
-def _covered_by(delete: Operation) -> Cover:
+def _covered_by(delete: Operation) -> VersionVector:
     """What an acknowledged ``mv`` delete covers."""
     assert delete.written is not None
     assert delete.written.context is not None

@@ -1,6 +1,6 @@
 """A client with a session finds the effect of its own writes, on any node."""
 
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.sim.world.checker import Checker, Visit
 from kvgossip.sim.world.history import Operation
 from kvgossip.sim.world.registers import Register
@@ -16,6 +16,6 @@ class ReadYourWrites(Checker):
     def _has_effect(self, entry: Register | None, wrote: Operation) -> bool:
         if entry is None:
             return False
-        if isinstance(entry, KvEntry):
+        if isinstance(entry, LwwRegister):
             return entry.stamp >= wrote.stamp
         return entry.cover.covers(wrote.dot)

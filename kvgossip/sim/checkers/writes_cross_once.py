@@ -12,7 +12,7 @@ has been sent it by anti-entropy, or was asked to relay it to that zone.
 from collections import Counter
 from dataclasses import dataclass, field
 
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker
@@ -62,7 +62,7 @@ class WritesCrossOnce(Checker):
         for key, entry in contents.entries:
             if is_push and is_crossing:
                 self._check_sender(node, key, to)
-            value = entry.value if isinstance(entry, KvEntry) else None
+            value = entry.value if isinstance(entry, LwwRegister) else None
             if value is not None and (write := self._steady.get(value)) is not None:
                 write.is_raced |= not is_push
                 if is_crossing:

@@ -8,9 +8,9 @@ itself and all that the client knew, but no other value that stands beside the w
 from collections.abc import Callable
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvEntry
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvRegister
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.checker import Checker, NodeState
 from kvgossip.sim.world.disk_oracle import Durable
@@ -23,34 +23,34 @@ class WritesSupersede(Checker):
     def on_acked(self, operation: Operation) -> None:
         assert operation.written is not None
         before = operation.before
-        if isinstance(before, KvEntry):
+        if isinstance(before, LwwRegister):
             rank = kv_rank(operation.dot, operation.stamp, operation.value)
             if rank <= entry_rank(before):
                 raise self.fail(f"{operation} does not supersede what its node showed before: {before}")
         elif operation.written.context is not None:
             self._check_answer(operation, before, operation.written.context)
 
-    def _check_answer(self, operation: Operation, before: Register | None, answered: Cover) -> None:
+    def _check_answer(self, operation: Operation, before: Register | None, answered: VersionVector) -> None:
         if not answered.covers(operation.dot):
             raise self.fail(f"the answer to {operation} does not cover it: {answered}")
-        sent = operation.context or Cover()
+        sent = operation.context or VersionVector()
         if not answered.includes(sent) and len(answered.cloud) < CONTEXT_RUNS_MAX:
             raise self.fail(f"the answer to {operation} lacks some of the context sent: {answered}")
-        if operation.is_blind_delete and isinstance(before, MvEntry):
+        if operation.is_blind_delete and isinstance(before, MvRegister):
             if before.is_tombstone and self._ledger.is_forgotten(operation.key, before):
                 return  # it was shown for the last time while it was removed from the disk
             if not answered.includes(before.cover):
                 raise self.fail(f"{operation} does not cover what its node showed before: {before}")
             return
         row = self._ledger.disks[operation.node].rows.get(operation.key)
-        beside = row.siblings if isinstance(row, MvEntry) else ()
+        beside = row.siblings if isinstance(row, MvRegister) else ()
         for dot, value in ((s.dot, s.value) for s in beside):
             if value is not None and value != operation.value and answered.covers(dot):
                 raise self.fail(f"the answer to {operation} covers {dot}, which stands beside it: {answered}")
 
     def on_durable(self, durable: Durable) -> None:
         for change in durable.changes:
-            if isinstance(change.written, MvEntry):
+            if isinstance(change.written, MvRegister):
                 beside = {sibling.dot for sibling in change.written.siblings}
                 self._check_superseded(durable.node, change.key, change.written, beside.__contains__)
             elif went_down(change.replaced, change.written) and self._ledger.is_local(
@@ -63,10 +63,12 @@ class WritesSupersede(Checker):
     def on_settled(self, states: list[NodeState]) -> None:
         for state in states:
             for key, entry in state.rows.items():
-                if isinstance(entry, MvEntry):
+                if isinstance(entry, MvRegister):
                     self._check_superseded(state.node, key, entry, entry.cover.covers)
 
-    def _check_superseded(self, node: str, key: Key, entry: MvEntry, has_seen: Callable[[Dot], bool]) -> None:
+    def _check_superseded(
+        self, node: str, key: Key, entry: MvRegister, has_seen: Callable[[Dot], bool]
+    ) -> None:
         """Check that no sibling stands beside a write whose context covers it.
 
         ``has_seen`` tells which writes count. During a run that is only the siblings: a cover may have a

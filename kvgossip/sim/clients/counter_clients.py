@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, make_element, make_whole
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element
 from kvgossip.node.interface.effects import Now
 from kvgossip.node.interface.results import Refused, Unneeded, Written
 from kvgossip.node.replica import Replica
@@ -27,14 +27,14 @@ TTL_MS = (500, 3_000, 20_000)
 ENDING = 0.3
 
 NUMBER_KEYS = tuple(Key(NUMBERS + b"%d" % i) for i in range(3))
-SET, MAP = make_whole(Kind.SET, b"set"), make_whole(Kind.MAP, b"map")
+SET, MAP = make_collection_key(Kind.SET, b"set"), make_collection_key(Kind.MAP, b"map")
 MEMBERS = tuple(make_element(SET, b"%d" % i) for i in range(3))
 FIELDS = tuple(make_element(MAP, b"%d" % i) for i in range(2))
 BRIEF_NUMBERS = tuple(Key(NUMBERS + b"brief %d" % i) for i in range(2))
-BRIEF = tuple(make_whole(kind, b"brief") for kind in (Kind.SET, Kind.MAP))
+BRIEF = tuple(make_collection_key(kind, b"brief") for kind in (Kind.SET, Kind.MAP))
 
 
-class Accountants:
+class CounterClients:
     """They come until ``stop``."""
 
     def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random]) -> None:

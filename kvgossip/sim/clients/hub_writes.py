@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from random import Random
 
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of
 from kvgossip.node.interface.effects import Event
@@ -72,4 +72,4 @@ class HubConnectsBranches(Checker):
             raise self.fail(f"a write at {writer.name} has not reached zones {missed} in {limit_us // MS} ms")
 
     def _is_current(self, entry: object) -> bool:
-        return isinstance(entry, KvEntry) and entry.value == self._value
+        return isinstance(entry, LwwRegister) and entry.value == self._value

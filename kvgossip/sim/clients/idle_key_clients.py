@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from kvgossip.model.ids import Key, Kind, make_element, make_whole
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element
 from kvgossip.sim.clients.counter_clients import begin_judged
 from kvgossip.sim.world.cluster import Cluster
 from kvgossip.sim.world.counter_operations import NUMBERS, Op
@@ -20,12 +20,12 @@ ROUNDS_AT_FIRST = 3
 TTL_MS = 100 * 365 * 86_400_000
 """It must never pass, not even by the wrong clock of a node that was made the only member of its cluster."""
 
-COUNTERS = (Key(NUMBERS + b"archived"), make_element(make_whole(Kind.MAP, b"archived"), b"0"))
-SET = make_whole(Kind.SET, b"archived")
+COUNTERS = (Key(NUMBERS + b"archived"), make_element(make_collection_key(Kind.MAP, b"archived"), b"0"))
+SET = make_collection_key(Kind.SET, b"archived")
 MEMBER = make_element(SET, b"0")
 
 
-class Archivists:
+class IdleKeyClients:
     """They act once a second until ``stop``."""
 
     def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random]) -> None:

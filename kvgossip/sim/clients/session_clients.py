@@ -22,7 +22,7 @@ from kvgossip.errors import CorruptRowError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.cluster_secret import ClusterSecret
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.gc.horizon import FIRST, Frontier
+from kvgossip.model.gc.horizon import FIRST, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
 from kvgossip.node.interface.status import Copies
@@ -54,7 +54,7 @@ class _Visitor:
     only: Key | None = None
     """The key of a reader; None for a client that reads and writes all."""
     token: str = ""
-    frontier: Frontier = FIRST
+    frontier: GcHorizon = FIRST
     """The latest one in effect at a node that has served this session."""
     read: dict[Key, Register | None] = field(default_factory=dict)
     wrote: dict[Key, Operation] = field(default_factory=dict)
@@ -72,7 +72,7 @@ class _Visitor:
         self.wrote.clear()
 
 
-class Visitors:
+class SessionClients:
     """``count`` visitors of a run, and ``reader_count`` readers. They come until ``stop``."""
 
     def __init__(
@@ -141,7 +141,7 @@ class Visitors:
         else:
             self._pause(visitor)
 
-    def _is_foreign(self, frontier: Frontier, replica: Replica) -> bool:
+    def _is_foreign(self, frontier: GcHorizon, replica: Replica) -> bool:
         """True if ``replica`` lacks writes of ``frontier``, and has a later one of another cluster."""
         if replica.frontier.name <= frontier.name or replica.clock.includes(frontier.seen):
             return False

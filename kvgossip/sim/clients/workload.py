@@ -16,7 +16,7 @@ from random import Random
 from typing import NamedTuple
 
 from kvgossip.config import CHUNK_BYTES
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, kind_of, make_key
 from kvgossip.node.write_path.operations import NO_CONDITION, Condition, Write
@@ -63,7 +63,7 @@ def draw_habits(rng: Random) -> Habits:
 class HeldContext(NamedTuple):
     """A context as its client got it, and the values that it had been shown, or had written, by then."""
 
-    context: Cover
+    context: VersionVector
     shown: Shown
 
 

@@ -26,7 +26,7 @@ FRAMES_AT_ONCE_MAX = 10_000
 Outcome = Written | Unneeded | Refused
 
 
-class Trio(InstantCluster):
+class ThreeNodeCluster(InstantCluster):
     """Three nodes that know each other."""
 
     def __init__(self, seed: int, *, skews_ms: Collection[int] = (0, 0, 0)) -> None:

@@ -6,7 +6,7 @@ from kvgossip.model.crdt.value import Value
 from kvgossip.model.idempotency_record import receipt_key
 from kvgossip.model.ids import Key
 from kvgossip.node.write_path.operations import Add, Drop, Touch, Write
-from kvgossip.sim.datatypes.cluster import DOWN_MS, Trio
+from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from kvgossip.sim.datatypes.partition_cases import MAP, STR, X, Y
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.instant_cluster import Node
@@ -17,7 +17,7 @@ FORGOTTEN_MS = 120_000
 
 def late_touch(seed: int) -> None:
     """A rumor of a touch, sent before its node knew of a delete, arrives when that delete is forgotten."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, there, other = trio.nodes
     trio.change(here, Write(STR, Value(b"text")))
     trio.heal()
@@ -29,7 +29,7 @@ def late_touch(seed: int) -> None:
 
 def forgotten_part(seed: int) -> None:
     """The same with an add: what the delete had seen does not come back with it."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, there, other = trio.nodes
     trio.change(here, Add(STR, 5))
     trio.heal()
@@ -41,7 +41,7 @@ def forgotten_part(seed: int) -> None:
 
 def forgotten_delete(seed: int) -> None:
     """The news of a delete that is forgotten takes nothing from what was added later."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, there, other = trio.nodes
     trio.change(here, Add(STR, 5))
     trio.heal()
@@ -61,7 +61,7 @@ def forgotten_delete(seed: int) -> None:
 
 def unseen_add(seed: int) -> None:
     """A later PUT does not take away an add that it had not seen, not even until the nodes have met."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, there, _ = trio.nodes
     trio.change(here, Write(STR, Value(b"1")))
     trio.heal()
@@ -80,7 +80,7 @@ def unseen_add(seed: int) -> None:
 
 def wrong_clock(seed: int) -> None:
     """A node whose clock is ahead deletes a map. What others add to it afterwards is there."""
-    trio = Trio(seed, skews_ms=(20_000, 0))
+    trio = ThreeNodeCluster(seed, skews_ms=(20_000, 0))
     ahead, other = trio.nodes
     trio.change(ahead, Write(X, Value(b"old")))
     trio.change(ahead, Touch(MAP, 0))
@@ -95,7 +95,7 @@ def wrong_clock(seed: int) -> None:
 
 def passed_end(seed: int) -> None:
     """The stamps of a node are ahead of its clock. What it writes to a map ends with that all the same."""
-    trio = Trio(seed, skews_ms=(450, 0, 0))
+    trio = ThreeNodeCluster(seed, skews_ms=(450, 0, 0))
     ahead, other, _ = trio.nodes
     for key in (X, Y):
         trio.change(other, Write(key, Value(b"1")))
@@ -110,7 +110,7 @@ def passed_end(seed: int) -> None:
 
 def quick_touch(seed: int) -> None:
     """A touch travels as fast as any write."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, there, _ = trio.nodes
     trio.change(here, Write(STR, Value(b"text", "", trio.wall_ms(here) + 1_000)))
     trio.advance(100)
@@ -121,7 +121,7 @@ def quick_touch(seed: int) -> None:
 
 def repeats(seed: int) -> None:
     """A repeat counts nothing where the receipt is known, and once more on the other side of a cut."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, there, _ = trio.nodes
     add = Add(STR, 3, receipt=receipt_key("order", STR))
     for node in (here, here, there):
@@ -138,7 +138,7 @@ def repeats(seed: int) -> None:
 
 def ended_while_forgotten(seed: int) -> None:
     """A counter and a map expire while a member is forgotten. What it held and wrote is gone with them."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, _, away = trio.nodes
     ends_ms = trio.wall_ms(here) + 60_000
     for change in (Add(STR, 1, ends_ms), Write(X, Value(b"ada")), Touch(MAP, ends_ms)):
@@ -157,7 +157,7 @@ def ended_while_forgotten(seed: int) -> None:
 
 def kept_while_forgotten(seed: int) -> None:
     """The TTL of a map is removed while a member is forgotten, and then passes. Its writes stay."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, _, away = trio.nodes
     trio.change(here, Write(X, Value(b"ada")))
     trio.change(here, Touch(MAP, trio.wall_ms(here) + 60_000))
@@ -193,7 +193,7 @@ def run(seed: int) -> int:
     return 1
 
 
-def _deliver_late(trio: Trio, sender: Node, to: Node, key: Key, wanted: str | None) -> None:
+def _deliver_late(trio: ThreeNodeCluster, sender: Node, to: Node, key: Key, wanted: str | None) -> None:
     """Heal the cut, wait until all is forgotten, and deliver what ``sender`` had sent to ``to`` meanwhile."""
     late = [frame for source, target, frame in trio.lost if (source, target) == (sender, to)]
     trio.advance(1_000)
@@ -208,7 +208,7 @@ def _deliver_late(trio: Trio, sender: Node, to: Node, key: Key, wanted: str | No
     _expect(trio, key, wanted)
 
 
-def _expect(trio: Trio, key: Key, wanted: str | None) -> None:
+def _expect(trio: ThreeNodeCluster, key: Key, wanted: str | None) -> None:
     for node in trio.nodes:
         shown = trio.read(node, key)
         found = None if shown is None else shown.body.decode()

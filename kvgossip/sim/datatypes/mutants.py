@@ -14,8 +14,8 @@ TALLY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-reset-forgets-what-it-has-seen",
         "model/crdt/mutations.py",
-        "return CountedEntry(plain, dead_tally(entry.parts), end)",
-        "return CountedEntry(plain, (), end)",
+        "return CounterEntry(plain, dead_tally(entry.parts), end)",
+        "return CounterEntry(plain, (), end)",
         "Invariants",
         experiment="two_sides",
     ),
@@ -39,8 +39,8 @@ TALLY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "the-stamp-decides-over-numbers",
         "node/replication/merger.py",
-        "if isinstance(theirs, KvEntry) and (mark is None or mark.stamp):",
-        "if isinstance(theirs, KvEntry):",
+        "if isinstance(theirs, LwwRegister) and (mark is None or mark.stamp):",
+        "if isinstance(theirs, LwwRegister):",
         "LateNews",
         experiment="late_news",
     ),
@@ -64,8 +64,8 @@ TALLY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-touch-is-a-write-of-the-value",
         "model/crdt/lww_register.py",
-        "return KvEntry(self.dot, self.stamp, value, Touch(dot, stamp, written_ms))",
-        "return KvEntry(dot, stamp, value, None)",
+        "return LwwRegister(self.dot, self.stamp, value, Touch(dot, stamp, written_ms))",
+        "return LwwRegister(dot, stamp, value, None)",
         "TwoSides",
         experiment="two_sides",
     ),
@@ -121,8 +121,8 @@ TALLY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-delete-of-all-takes-only-what-is-here",
         "node/write_path/collection_expiry.py",
-        "row = EndRow(end._replace(before=max(end.before, stamp)) if is_drop else end)",
-        "row = EndRow(end)",
+        "row = CollectionExpiry(end._replace(before=max(end.before, stamp)) if is_drop else end)",
+        "row = CollectionExpiry(end)",
         "TwoSides",
         experiment="two_sides",
     ),
@@ -212,7 +212,7 @@ TALLY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "the-old-end-of-a-counter-comes-back",
         "model/gc/resurrection.py",
-        "    return CountedEntry(theirs.plain, parts, end.revoked())\n",
+        "    return CounterEntry(theirs.plain, parts, end.revoked())\n",
         "    return theirs\n",
         "Comebacks",
         experiment="comebacks",
@@ -252,9 +252,9 @@ TALLY_MUTANTS: tuple[Mutant, ...] = (
     Mutant(
         "a-part-dies-with-its-time",
         "model/crdt/counter.py",
-        "        return self if plain is self.plain else CountedEntry(plain, self.parts, self.end)\n",
+        "        return self if plain is self.plain else CounterEntry(plain, self.parts, self.end)\n",
         "        cut = STAMP_ZERO if self.end is None else self.end.cut(expired_ms)\n"
-        "        return CountedEntry(plain, dead_tally(self.parts, before=cut), self.end)\n",
+        "        return CounterEntry(plain, dead_tally(self.parts, before=cut), self.end)\n",
         "TwoSides",
         experiment="two_sides",
     ),

@@ -4,14 +4,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, make_element, make_key, make_whole
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element, make_key
 from kvgossip.node.write_path.operations import Add, Change, Drop, Touch, Write
-from kvgossip.sim.datatypes.cluster import Trio
+from kvgossip.sim.datatypes.cluster import ThreeNodeCluster
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.instant_cluster import Node
 
 STR = make_key(Kind.KV, b"a")
-MAP = make_whole(Kind.MAP, b"m")
+MAP = make_collection_key(Kind.MAP, b"m")
 X, Y = make_element(MAP, b"x"), make_element(MAP, b"y")
 STEP_MS = 10
 
@@ -82,7 +82,7 @@ CASES = (
 
 def run_case(case: Case, seed: int) -> None:
     """Raises ``Violation`` if a node shows something else."""
-    trio = Trio(seed)
+    trio = ThreeNodeCluster(seed)
     here, there, _ = trio.nodes
     _do(trio, here, case.before)
     trio.heal()
@@ -104,7 +104,7 @@ def run(seed: int) -> int:
     return 1
 
 
-def _do(trio: Trio, node: Node, dos: Sequence[Do]) -> None:
+def _do(trio: ThreeNodeCluster, node: Node, dos: Sequence[Do]) -> None:
     for do in dos:
         trio.advance(do.ttl_ms if do.op == "wait" else STEP_MS)
         if do.op != "wait":

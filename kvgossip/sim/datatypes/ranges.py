@@ -8,15 +8,15 @@ began, and nothing else.
 from random import Random
 
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, is_element, make_whole
+from kvgossip.model.ids import Key, Kind, is_element, make_collection_key
 from kvgossip.node.read_path.scan import Scan
 from kvgossip.node.write_path.operations import Touch, Write
-from kvgossip.sim.datatypes.cluster import Trio
+from kvgossip.sim.datatypes.cluster import ThreeNodeCluster
 from kvgossip.sim.datatypes.reference_model import HEARD_MS
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.instant_cluster import Node
 
-MAP = make_whole(Kind.MAP, b"m")
+MAP = make_collection_key(Kind.MAP, b"m")
 HEADS = (b"\1", b"\2", MAP + b"\0")
 """What the keys of registers, of multi-value registers and of the fields of one map start with."""
 FOLDERS = (b"a/", b"a/x/", b"a0", b"b/")
@@ -25,7 +25,7 @@ TTL_MS = 1_000
 
 def run(seed: int) -> int:
     """One schedule. Returns the number of keys that were live at first. Raises ``Violation``."""
-    rng, trio = Random(f"ranges {seed}"), Trio(seed)
+    rng, trio = Random(f"ranges {seed}"), ThreeNodeCluster(seed)
     head, here = HEADS[seed % len(HEADS)], trio.nodes[0]
     keys = [Key(head + rng.choice(FOLDERS) + b"%d" % number) for number in range(rng.randint(5, 200))]
     live = set(rng.sample(keys, 2 * len(keys) // 3))
@@ -48,7 +48,7 @@ def run(seed: int) -> int:
     return len(live)
 
 
-def _check_scan(trio: Trio, rng: Random, head: bytes, live: set[Key]) -> None:
+def _check_scan(trio: ThreeNodeCluster, rng: Random, head: bytes, live: set[Key]) -> None:
     prefix, reverse = Key(head + rng.choice((b"", b"a", b"a/"))), rng.random() < 0.5
     allowed = rng.choice(([prefix], [prefix + b"/", prefix + b"1", prefix + b"x/"]))
     separator = b"" if is_element(prefix) else rng.choice((b"", b"/"))
@@ -70,7 +70,7 @@ def _check_scan(trio: Trio, rng: Random, head: bytes, live: set[Key]) -> None:
         raise Violation("ScansAreExact", f"a scan of {allowed} returns {found}, not {list(wanted)}")
 
 
-def _delete_while_writing(trio: Trio, rng: Random, prefix: Key, keys: list[Key]) -> set[Key]:
+def _delete_while_writing(trio: ThreeNodeCluster, rng: Random, prefix: Key, keys: list[Key]) -> set[Key]:
     """Return the keys that were written after the deletion had begun."""
     here, near, far = trio.nodes
     later: set[Key] = set()

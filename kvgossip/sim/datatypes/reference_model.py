@@ -10,14 +10,14 @@ from typing import NamedTuple
 
 from kvgossip.model.crdt.counter import number_of
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, elements_of, make_element, make_key, make_whole
+from kvgossip.model.ids import Key, Kind, elements_of, make_collection_key, make_element, make_key
 from kvgossip.node.write_path.operations import Add, Change, Drop, Touch, Write
-from kvgossip.sim.datatypes.cluster import Trio
+from kvgossip.sim.datatypes.cluster import ThreeNodeCluster
 from kvgossip.sim.world.checker import Violation
 from kvgossip.sim.world.instant_cluster import WALL_MS
 
 KEYS = tuple(make_key(Kind.KV, name) for name in (b"a", b"b"))
-WHOLE = make_whole(Kind.MAP, b"m")
+WHOLE = make_collection_key(Kind.MAP, b"m")
 FIELDS = tuple(make_element(WHOLE, name) for name in (b"x", b"y"))
 PAUSES_MS = (0, 0, 1, 100, 900, 4_000, 40_000)
 TTLS_MS = (0, 0, 1_500, 5_000, 30_000)
@@ -79,7 +79,7 @@ class OneServer:
             case Drop():
                 self.fields, self.map_ends_ms = {}, 0
 
-    def sync_time(self, trio: Trio) -> int:
+    def sync_time(self, trio: ThreeNodeCluster) -> int:
         """Advance ``trio`` until no TTL is near, expire what has ended, and return the wall time."""
         ends = [self.map_ends_ms, *(held.ends_ms for held in (self.keys | self.fields).values())]
         while any(abs(WALL_MS + trio.now_ms - ends_ms) <= NEAR_MS for ends_ms in ends):
@@ -87,7 +87,7 @@ class OneServer:
         self.expire(WALL_MS + trio.now_ms)
         return WALL_MS + trio.now_ms
 
-    def check_same(self, trio: Trio, promise: str, done: object) -> None:
+    def check_same(self, trio: ThreeNodeCluster, promise: str, done: object) -> None:
         """Raise ``Violation`` unless every node shows what this server does after the requests ``done``."""
         for node in trio.nodes:
             for key in (*KEYS, *FIELDS):
@@ -99,7 +99,7 @@ class OneServer:
 
 def run(seed: int) -> int:
     """One schedule. Returns how many requests there were. Raises ``Violation``."""
-    rng, trio, server = Random(f"one server {seed}"), Trio(seed), OneServer()
+    rng, trio, server = Random(f"one server {seed}"), ThreeNodeCluster(seed), OneServer()
     done: list[tuple[int, str, Change]] = []
     for _ in range(rng.randint(10, 60)):
         trio.advance(rng.choice(PAUSES_MS))

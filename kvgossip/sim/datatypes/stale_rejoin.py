@@ -15,7 +15,7 @@ from random import Random
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, Kind, make_key
 from kvgossip.node.write_path.operations import Add, Change, Drop, Touch, Write
-from kvgossip.sim.datatypes.cluster import DOWN_MS, Trio
+from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from kvgossip.sim.datatypes.reference_model import FIELDS, HEARD_MS, KEYS, WHOLE, OneServer
 from kvgossip.sim.world.instant_cluster import Node
 
@@ -30,7 +30,7 @@ class _Story:
     """Three nodes, and one server that gets the same requests."""
 
     def __init__(self, seed: int) -> None:
-        self.rng, self.trio, self.server = Random(f"comebacks {seed}"), Trio(seed), OneServer()
+        self.rng, self.trio, self.server = Random(f"comebacks {seed}"), ThreeNodeCluster(seed), OneServer()
         self.had_ttl: set[Key] = set()
         self._done: list[tuple[int, str, Change]] = []
 

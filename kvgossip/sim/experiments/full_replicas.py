@@ -14,7 +14,7 @@ from dataclasses import replace
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Kind, make_key
-from kvgossip.model.member import Standing
+from kvgossip.model.member import MemberClaim
 from kvgossip.node.write_path.operations import Write
 from kvgossip.sim.epidemic import CYCLE_MS, CYCLES_MAX, in_cycles
 from kvgossip.sim.experiments.result import Row
@@ -103,7 +103,7 @@ class WholeCluster(InstantCluster):
     def _introduce(self) -> None:
         """Let each node learn of all others from its neighbour, as a node that joins does from a seed."""
         members = [node.replica.members(self.now(node))[0].member for node in self.nodes]
-        records = [m.Record(member, Standing(member.generation)) for member in members]
+        records = [m.Record(member, MemberClaim(member.generation)) for member in members]
         frames = [
             codec.encode(m.MemberNews(tuple(records[start : start + RECORDS_AT_ONCE]), ()))
             for start in range(0, len(records), RECORDS_AT_ONCE)

@@ -22,7 +22,7 @@ CUT_SHARE = 0.5
 EXCUSED_US = 600 * SECOND
 
 
-class Siege:
+class PartialHeal:
     """A siege of a healed cluster, of which the first ``seeds`` nodes are seed addresses."""
 
     def __init__(self, cluster: Cluster, rng: Random, seeds: int) -> None:

@@ -28,7 +28,7 @@ PAUSE_MS = 700
 PREFIXES = (Key(bytes([Kind.KV])), Key(bytes([Kind.MV]) + b"k"), Key(bytes([Kind.KV]) + b"k1"))
 
 
-class Historian:
+class HistoryWorkload:
     """Adds the checkers of the history to a cluster, and works until ``stop``."""
 
     def __init__(self, cluster: Cluster, make_rng: Callable[[str], Random], keys: Sequence[Key]) -> None:

@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_ms
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.history.policy import decode_policy
 from kvgossip.model.history.record import (
     Record,
@@ -96,7 +96,9 @@ class HistoryIsComplete(Checker):
         has_expired = any(at_ms <= self._history.wall_ms() for at_ms in self._expiries[row_key])
         return is_erased or has_expired or row_key in self._trimmed
 
-    def _check_change(self, node: str, row_key: Key, row: KvEntry, periods: list[dict[bytes, int]]) -> None:
+    def _check_change(
+        self, node: str, row_key: Key, row: LwwRegister, periods: list[dict[bytes, int]]
+    ) -> None:
         """A node has made, changed or removed a record."""
         key, (version, _) = key_of(row_key), version_of(row_key)
         self._made_by.setdefault(row_key, row.dot)
@@ -129,7 +131,7 @@ class HistoryIsComplete(Checker):
         times = [stamp_ms(other.stamp) for other in writes if other > record.id]
         return min(filter(None, [*times, record.value.expires_ms]), default=None)
 
-    def _note_policy(self, row_key: Key, row: KvEntry | None) -> None:
+    def _note_policy(self, row_key: Key, row: LwwRegister | None) -> None:
         policy = None if row is None else decode_policy(row_key, row)
         if policy is None or not policy.retention.keep_ms:
             self._was_off = True

@@ -7,7 +7,7 @@ value that a purge on its node covers.
 from collections.abc import Iterator, Sequence
 
 from kvgossip.model.causality.hlc import STAMP_ZERO, Stamp
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.history.policy import Policies, decode_policy, purge_key
 from kvgossip.model.history.record import Record, Source
 from kvgossip.model.ids import Key, Kind
@@ -56,7 +56,7 @@ class HistoryIsBounded(CleanupChecker):
         row = self._ledger.row(node, key)
         if row is None:  # a counter
             return record.source is Source.SNAPSHOT
-        if isinstance(row, KvEntry):
+        if isinstance(row, LwwRegister):
             return (row.stamp, row.dot) > record.id and self._ledger.disks[node].rows.get(key, row) == row
         return row.cover.covers(record.id.dot) and record.id.dot not in row.dots()
 

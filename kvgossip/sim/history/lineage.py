@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.history.record import VersionId
 from kvgossip.model.ids import Key, Kind
@@ -36,7 +36,7 @@ class Lineage:
         for key in [write.key for write in writes if write.key[0] == Kind.KV]:
             if (data := staging.find(key)) is not None:
                 entry = decode_entry(key, data)
-                assert isinstance(entry, KvEntry)
+                assert isinstance(entry, LwwRegister)
                 held[key] = VersionId(entry.stamp, entry.dot)
         named = [
             write._replace(account=str(one.number)) for write, one in zip(writes, operations, strict=True)

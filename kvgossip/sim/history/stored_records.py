@@ -3,7 +3,7 @@
 from collections import defaultdict
 from typing import NamedTuple
 
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.history.record import Record, decode_record, key_of
 from kvgossip.model.ids import Key, Kind
 from kvgossip.sim.world.disk_view import DiskView
@@ -14,11 +14,11 @@ class StoredRecord(NamedTuple):
     expires_ms: int
 
 
-def rows_of_kind(disk: DiskView, kind: Kind) -> dict[Key, KvEntry]:
+def rows_of_kind(disk: DiskView, kind: Kind) -> dict[Key, LwwRegister]:
     """The rows of a kind that have a value."""
     number = int(kind)
     rows = disk.tallies.items()
-    return {key: row for key, row in rows if key[0] == number and isinstance(row, KvEntry) and row.value}
+    return {key: row for key, row in rows if key[0] == number and isinstance(row, LwwRegister) and row.value}
 
 
 def records_on(disk: DiskView) -> dict[Key, list[StoredRecord]]:

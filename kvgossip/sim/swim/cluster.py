@@ -12,7 +12,7 @@ from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.model.member import Load, Member, MemberRow, MemberState, Standing
+from kvgossip.model.member import Load, Member, MemberClaim, MemberRow, MemberState
 from kvgossip.sim.swim.node import MemberNode
 from kvgossip.sim.world.fault import Injected
 from kvgossip.sim.world.network import SimNetwork
@@ -62,7 +62,7 @@ class MemberCluster:
         self._far_us = far_us
         members = [_member(number, zones[number % len(zones)]) for number in range(node_count)]
         self._seeds = tuple(member.peer for member in members[:SEED_COUNT])
-        rows = [MemberRow(member, Standing(member.generation), 0) for member in members]
+        rows = [MemberRow(member, MemberClaim(member.generation), 0) for member in members]
         met = {member.peer: member.replica for member in members}
         self.nodes = [self._start(member, rows, met) for member in members]
         self._zones = {member.peer: member.zone for member in members}

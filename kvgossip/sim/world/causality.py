@@ -8,8 +8,8 @@ that equals what replaced it. If the outcome of a write is unknown, both outcome
 """
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.sim.world.disk_oracle import Ledger
@@ -35,7 +35,7 @@ class Causality:
 
         A delete has no value to lose: what it covered is for ``NoResurrection``.
         """
-        if value is None or not isinstance(entry, MvEntry):
+        if value is None or not isinstance(entry, MvRegister):
             return False
         if any(s.dot == dot or (s.value is not None and s.value.outlives(value)) for s in entry.siblings):
             return False
@@ -50,14 +50,14 @@ class Causality:
                 return False
         return True
 
-    def _has_replaced(self, operation: Operation, dot: Dot, value: Value, entry: MvEntry) -> bool:
+    def _has_replaced(self, operation: Operation, dot: Dot, value: Value, entry: MvRegister) -> bool:
         if operation.outcome is Outcome.REFUSED:
             return False
         if operation.is_blind_delete:
             return self._may_have_deleted(operation, dot, entry)
         return value[:2] in operation.shown and self._is_in(operation, entry)
 
-    def _is_in(self, operation: Operation, entry: MvEntry) -> bool:
+    def _is_in(self, operation: Operation, entry: MvRegister) -> bool:
         """True if ``entry`` has the effect of a write, or may have it."""
         if operation.was_answered:
             return entry.cover.covers(operation.dot)
@@ -68,7 +68,7 @@ class Causality:
             for write in self._ledger.of_key(operation.key)
         )
 
-    def _may_have_deleted(self, operation: Operation, dot: Dot, entry: MvEntry) -> bool:
+    def _may_have_deleted(self, operation: Operation, dot: Dot, entry: MvRegister) -> bool:
         """A delete without a context covers what its node held.
 
         One that was not answered may have left no trace: a later write of its node replaces the tombstone.
@@ -76,7 +76,7 @@ class Causality:
         if operation.written is not None:
             assert operation.written.context is not None
             return operation.written.context.covers(dot) and entry.cover.covers(operation.dot)
-        before = operation.before.cover if isinstance(operation.before, MvEntry) else Cover()
+        before = operation.before.cover if isinstance(operation.before, MvRegister) else VersionVector()
         return any(
             self._ledger.is_issuer(operation.node, writer) and runs[-1][1] > before.greatest(writer)
             for writer, runs in entry.cover.runs.items()

@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mv_register import Sibling
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.gc.horizon import Frontier
+from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.history.reader import Version
 from kvgossip.node.interface.effects import Event
@@ -90,7 +90,7 @@ class Visit(NamedTuple):
     """What it was shown when it read the key last."""
     wrote: Operation | None
     """Its last acknowledged write of the key."""
-    frontier: Frontier | None
+    frontier: GcHorizon | None
     """The one in effect at the node: what it has seen may have been deleted and forgotten."""
 
     def may_forget(self, dots: Iterable[Dot]) -> bool:
@@ -101,7 +101,7 @@ def lasting_values(entry: Register | None) -> set[Dot]:
     """The writes of an entry that have a value, without those that expire: clocks differ about when."""
     if entry is None:
         return set()
-    parts = (entry,) if isinstance(entry, KvEntry) else entry.siblings
+    parts = (entry,) if isinstance(entry, LwwRegister) else entry.siblings
     return {part.dot for part in parts if part.value is not None and not part.value.expires_ms}
 
 

@@ -16,10 +16,10 @@ from typing import NamedTuple
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.counter import as_counted
+from kvgossip.model.crdt.counter import as_counter
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.expiry import CollectionExpiry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.encoding.entries import decode_clock, decode_entry
@@ -65,7 +65,7 @@ class Durable(NamedTuple):
     removals: list[Removal]
     old_clock: NodeClock
     new_clock: NodeClock
-    history: Sequence[tuple[Key, KvEntry | None]] = ()
+    history: Sequence[tuple[Key, LwwRegister | None]] = ()
     """The rows of the history that were written or, with None, removed."""
 
 
@@ -134,7 +134,7 @@ class Ledger:
                 self._apply_tally(disk, change.key, change.data, change.digest)
                 if is_history(change.key):
                     row = disk.tallies.get(change.key)
-                    history.append((change.key, row if isinstance(row, KvEntry) else None))
+                    history.append((change.key, row if isinstance(row, LwwRegister) else None))
                     disk.row_digests[change.key] = change.digest or 0
                 continue
             if change.data is None or change.digest is None:
@@ -184,13 +184,16 @@ class Ledger:
             return
         entry = disk.tallies[key] = decode_entry(key, data)
         disk.digests.add((key, digest))
-        if not isinstance(entry, EndRow):
-            plain = as_counted(entry).plain
-            written = (plain,) if isinstance(plain, KvEntry) else () if plain is None else plain.siblings
+        if not isinstance(entry, CollectionExpiry):
+            plain = as_counter(entry).plain
+            written = (plain,) if isinstance(plain, LwwRegister) else () if plain is None else plain.siblings
             self.tally_stamps.update((write.dot, write.stamp) for write in written)
 
     def _note_forgotten(self, removal: Removal, seen: NodeClock) -> None:
-        key, old = removal.key, removal.old.husked(NEVER_MS)  # ``LiveValuesStay`` checks that it had expired
+        key, old = (
+            removal.key,
+            removal.old.after_expiry(NEVER_MS),
+        )  # ``LiveValuesStay`` checks that it had expired
         if old.is_tombstone:
             self.forgotten[key] = merge_registers(self.forgotten.get(key), old)
             removed = self._removed.setdefault(key, [])

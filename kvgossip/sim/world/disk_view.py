@@ -7,9 +7,9 @@ from typing import NamedTuple
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import DIGEST_MASK
 from kvgossip.model.ids import Key
@@ -23,7 +23,7 @@ class DiskWrite(NamedTuple):
     key: Key
     stamp: Stamp
     value: Value | None
-    cover: Cover | None
+    cover: VersionVector | None
 
     def same_as(self, other: "DiskWrite") -> bool:
         """True if both are the same write. False means that one dot names two writes."""
@@ -85,6 +85,6 @@ class DiskView:
 
 def writes_in(key: Key, entry: Register) -> list[DiskWrite]:
     """The writes whose effect an entry shows."""
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         return [DiskWrite(entry.dot, key, entry.stamp, entry.value, None)]
     return [DiskWrite(s.dot, key, s.stamp, s.value, entry.cover) for s in entry.siblings]

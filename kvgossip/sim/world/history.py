@@ -14,7 +14,7 @@ from enum import Enum
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.results import Refusal, Refused, Written
@@ -45,7 +45,7 @@ class Operation:
     node: str
     key: Key
     value: Value | None
-    context: Cover | None
+    context: VersionVector | None
     """What the client sent: None for a write without a context."""
     before: Register | None
     """What a read at the same node showed at the moment of the call."""
@@ -61,7 +61,7 @@ class Operation:
     written: Written | None = None
     """The answer, if ``outcome`` is ``ACKED`` or ``ERASED``."""
     refusal: Refusal | None = None
-    context_back: Cover | None = None
+    context_back: VersionVector | None = None
     """The context that a refusal returned."""
     is_excused: bool = False
     """Its node was down, frozen, starting, or had a bad disk while it waited."""

@@ -6,7 +6,7 @@ its own words: stamp, then replica id, then tombstone over value, then the value
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.sim.world.registers import Register
 
@@ -19,13 +19,13 @@ def kv_rank(dot: Dot, stamp: Stamp, value: Value | None) -> Rank:
     return (stamp, dot.writer, value is None, body.body, body.content_type, body.expires_ms, dot.counter)
 
 
-def entry_rank(entry: KvEntry) -> Rank:
+def entry_rank(entry: LwwRegister) -> Rank:
     return kv_rank(entry.dot, entry.stamp, entry.value)
 
 
-def went_down(old: Register | None, new: KvEntry) -> bool:
+def went_down(old: Register | None, new: LwwRegister) -> bool:
     """True if a row of a ``kv`` key was replaced by one that is lower in the order."""
-    return isinstance(old, KvEntry) and entry_rank(new) < entry_rank(old)
+    return isinstance(old, LwwRegister) and entry_rank(new) < entry_rank(old)
 
 
 def holds_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value: Value | None) -> bool:
@@ -36,6 +36,6 @@ def holds_or_supersedes(entry: Register | None, dot: Dot, stamp: Stamp, value: V
     """
     if entry is None:
         return False
-    if isinstance(entry, KvEntry):
+    if isinstance(entry, LwwRegister):
         return entry_rank(entry) >= kv_rank(dot, stamp, value)
     return entry.cover.covers(dot)

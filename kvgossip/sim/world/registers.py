@@ -4,15 +4,15 @@ Numbers that clients add to, sets and maps are judged apart (``sim/world/counter
 """
 
 from kvgossip.model.crdt.entry import Entry, merge_entries
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 
-Register = KvEntry | MvEntry
+Register = LwwRegister | MvRegister
 
 
 def as_register(entry: Entry) -> Register:
     """The entry of a key that clients write as a whole."""
-    assert isinstance(entry, KvEntry | MvEntry), "a client has added to a register"
+    assert isinstance(entry, LwwRegister | MvRegister), "a client has added to a register"
     return entry
 
 

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import format_digest
 from kvgossip.model.ids import Key
@@ -67,7 +67,7 @@ class Requests:
         node: SimNode,
         key: Key,
         value: Value | None,
-        context: Cover | None,
+        context: VersionVector | None,
         on_answer: OnAnswer,
         *,
         condition: Condition | None = None,

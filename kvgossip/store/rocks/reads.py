@@ -25,7 +25,7 @@ from rocksdict import RdictIter
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.ids import Key
-from kvgossip.store.interface import Batch, HashRow, Mark, Row, TreePlace
+from kvgossip.store.interface import Batch, HashRow, Row, RowSummary, TreePlace
 from kvgossip.store.rocks.database import Database
 from kvgossip.store.rocks.errors import unreadable
 from kvgossip.store.rocks.schema import (
@@ -123,7 +123,7 @@ def get_many(view: View, keys: Sequence[Key]) -> list[bytes | None]:
     raise unreadable(f"one of the rows {keys[0]!r} to {keys[-1]!r}", reason)
 
 
-def get_marks(view: View, places: Sequence[TreePlace]) -> list[Mark | None]:
+def get_marks(view: View, places: Sequence[TreePlace]) -> list[RowSummary | None]:
     """The marks at ``places``, None where there is no row."""
     try:
         return [None if data is None else decode_mark(data) for data in view.get_places(places)]

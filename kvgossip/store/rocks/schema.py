@@ -16,7 +16,7 @@ from rocksdict import ColumnFamily, WriteBatch
 
 from kvgossip.model.encoding.entries import peek_stamp_bytes
 from kvgossip.model.gc.deadline import NEVER
-from kvgossip.store.interface import Batch, Mark, RowChange, TreePlace
+from kvgossip.store.interface import Batch, RowChange, RowSummary, TreePlace
 from kvgossip.store.merkle_leaves import HEADER
 
 STORE_FORMAT = b"4"
@@ -87,12 +87,12 @@ def decode_count(data: bytes | None) -> int:
     return count
 
 
-def decode_mark(data: bytes) -> Mark:
+def decode_mark(data: bytes) -> RowSummary:
     if len(data) == MARK.size:
         digest, stamp = MARK.unpack(data)
-        return _new(Mark, (int.from_bytes(digest), stamp, NEVER))
+        return _new(RowSummary, (int.from_bytes(digest), stamp, NEVER))
     digest, stamp, due = _MARK_WITH_DUE.unpack(data)
-    return _new(Mark, (int.from_bytes(digest), stamp, due))
+    return _new(RowSummary, (int.from_bytes(digest), stamp, due))
 
 
 def batch_bytes_max(batch: Batch) -> int:

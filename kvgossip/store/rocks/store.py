@@ -36,15 +36,15 @@ from rocksdict import WriteBatch
 from kvgossip.errors import CommitRefusedError, OutcomeUnknownError, StoreError, StoreFullError
 from kvgossip.model.digest import entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_entry, peek_stamp
-from kvgossip.model.gc.deadline import due_of
+from kvgossip.model.gc.deadline import gc_deadline_of
 from kvgossip.model.ids import Key
 from kvgossip.store.interface import (
     HASH_MAX,
     Batch,
     HashRow,
-    Mark,
     Row,
     RowChange,
+    RowSummary,
     TreePlace,
     count_new_tombstones,
 )
@@ -173,7 +173,7 @@ class RocksStore:
         with self._lock:
             return rocks_reads.get_many(self._view(), keys)
 
-    def get_marks(self, places: Sequence[TreePlace]) -> list[Mark | None]:
+    def get_marks(self, places: Sequence[TreePlace]) -> list[RowSummary | None]:
         if len(places) >= NEIGHBOURS_MIN and abs(places[-1][0] - places[0][0]) <= NEIGHBOURS_SPAN_MAX:
             (first, _), (last, _) = min(places), max(places)
             if last - first <= NEIGHBOURS_SPAN_MAX and not self.scan_hashes(first, last, rows_max=1):
@@ -354,7 +354,9 @@ class RocksStore:
                 assert mark is not None, f"{key!r} is misplaced"
                 assert mark[:2] == (digest, peek_stamp(key, data)), f"{key!r} has the mark of another version"
                 if mark.due:
-                    assert mark.due == due_of(decode_entry(key, data)), f"{key!r} is due at another time"
+                    assert mark.due == gc_deadline_of(decode_entry(key, data)), (
+                        f"{key!r} is due at another time"
+                    )
                     assert rocks_reads.get(self._view(), Family.META, due_name(mark.due, key)) is not None
         assert row_count == self._tree.root.row_count
 
@@ -543,5 +545,5 @@ class RocksStore:
 
     def _placed(self, row: Row) -> RowChange:
         (key, data), seed = row, self.digest_seed
-        due = due_of(decode_entry(key, data))
+        due = gc_deadline_of(decode_entry(key, data))
         return RowChange(key, key_hash(seed, key), entry_digest(seed, key, data), data, None, due)

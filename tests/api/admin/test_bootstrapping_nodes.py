@@ -12,7 +12,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address
-from kvgossip.node.lifecycle.bootstrap import CatchingUp
+from kvgossip.node.lifecycle.bootstrap import Bootstrap
 from tests.api.admin.test_backup import until
 from tests.api.server import Served, disk_node, memory_node, serving
 
@@ -26,13 +26,13 @@ def run(served: Served, *argv: object) -> int:
 @contextmanager
 def copying(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Served, Callable[[], None]]]:
     """An empty node beside one with data, and what lets its copy become complete."""
-    handle_equal, is_held = CatchingUp.handle_equal, [True]
+    handle_equal, is_held = Bootstrap.handle_equal, [True]
 
-    def held(catching_up: CatchingUp, peer: Address, at_ms: int) -> None:
+    def held(catching_up: Bootstrap, peer: Address, at_ms: int) -> None:
         if not is_held:
             handle_equal(catching_up, peer, at_ms)
 
-    monkeypatch.setattr(CatchingUp, "handle_equal", held)
+    monkeypatch.setattr(Bootstrap, "handle_equal", held)
     with serving(memory_node("n1")) as one:
         one.put("/v1/kv/k", b"real")
         seed = one.node.replica.members(one.node.now())[0].member.peer
@@ -159,7 +159,7 @@ def test_an_export_that_ends_at_a_node_that_is_not_whole_any_more_is_not_whole(
     with serving(memory_node()) as served:
         served.put("/v1/kv/k", b"1")
         said = chain([None], repeat("has no complete copy"))
-        monkeypatch.setattr(CatchingUp, "why_incomplete", property(lambda _: next(said)))
+        monkeypatch.setattr(Bootstrap, "why_incomplete", property(lambda _: next(said)))
         assert run(served, "export", "--to", latest) == ExitCode.UNHEALTHY
     assert latest.read_bytes() == b"the good one"
 

@@ -7,7 +7,7 @@ from socket import gethostname
 
 import pytest
 
-from kvgossip.api.http.allowed_hosts import OwnNames
+from kvgossip.api.http.allowed_hosts import AllowedHosts
 from tests.api.fake_authenticator import ask, trusting_node
 from tests.api.server import Served, memory_node, serving
 
@@ -103,8 +103,8 @@ def test_an_allowed_page_may_name_an_account_and_read_why_it_is_refused(served: 
 
 def test_the_names_of_a_certificate_count_as_long_as_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     certified: Collection[str] = ("n1.example", "*.kv.example", "*")
-    monkeypatch.setattr(OwnNames, "_read_certificate", lambda self: certified)
-    names = OwnNames(memory_node())
+    monkeypatch.setattr(AllowedHosts, "_read_certificate", lambda self: certified)
+    names = AllowedHosts(memory_node())
     assert names.has("N1.example.:7700")
     assert names.has("n2.kv.example")
     for other in ("kv.example", "a.n2.kv.example", "n2.example", "*.kv.example"):

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvgossip.api.fast_path import ShortPath
+from kvgossip.api.fast_path import FastPath
 from kvgossip.api.http_server.request_reader import Reader
 from kvgossip.api.routes.route import Route
 from kvgossip.api.routes.table import TABLE
@@ -122,7 +122,7 @@ def test_a_length_with_thousands_of_leading_zeros_is_understood(served: Served) 
     assert served.put("/v1/kv/zeros", b"x", Content_Length="0" * 5_000 + "1").status == 201
 
 
-@pytest.mark.parametrize(("owner", "name"), [(Reader, "next"), (ShortPath, "begin")])
+@pytest.mark.parametrize(("owner", "name"), [(Reader, "next"), (FastPath, "begin")])
 def test_a_bug_before_the_router_is_a_500(
     served: Served, monkeypatch: pytest.MonkeyPatch, owner: type, name: str
 ) -> None:

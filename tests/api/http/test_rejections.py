@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.errors import CorruptRowError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.interface.results import Refusal, Refused
@@ -41,7 +41,7 @@ def served(short_or_long: None) -> Iterator[Served]:
 def test_every_refusal_has_its_problem(
     served: Served, monkeypatch: pytest.MonkeyPatch, reason: Refusal
 ) -> None:
-    context = Cover.up_to([Dot(ReplicaId(1), 1)])
+    context = VersionVector.up_to([Dot(ReplicaId(1), 1)])
 
     def refuse_put(key: Key, value: Value, reply: Reply, *more: object) -> None:
         reply(Refused(reason, "why it was", context))

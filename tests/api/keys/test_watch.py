@@ -11,7 +11,7 @@ import pytest
 
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.ids import Kind, ReplicaId, make_key
-from kvgossip.model.tokens.watch_token import Seen, encode_token
+from kvgossip.model.tokens.watch_token import WatchToken, encode_token
 from kvgossip.node.watches.cursor import Target
 from kvgossip.runtime import watch_feed as key_feed
 from tests.api.server import TIMEOUT_S, Served, memory_node, serving
@@ -159,7 +159,7 @@ def test_a_client_that_waits_for_moments_begins_anew_when_a_write_is_lost(served
     served.put("/v1/kv/lost/a", b"1")
     lost = NodeClock({ReplicaId(77): ((1, 1),)})  # of a node that nobody reaches any more
     scope = Target((make_key(Kind.KV, b"lost/"),)).scope
-    seen = Seen(scope, served.node.replica.clock.join(lost), wall_ms=int(time.time() * 1_000))
+    seen = WatchToken(scope, served.node.replica.clock.join(lost), wall_ms=int(time.time() * 1_000))
     token = quote(encode_token(served.node.secret, seen, served.node.replica.frontier))
     target = f"/v1/kv?watch&prefix=lost/&wait=0.1&token={token}"
     first = served.get(target).json()

@@ -16,7 +16,7 @@ from kvgossip.cli.main import main
 from kvgossip.cli.terminal.exit_code import ExitCode
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import MemberState, Standing
+from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.runtime.member_feed import EndReason
 from kvgossip.wire.messages import Record
 from tests.api.admin.test_members import QUICK, joined, members_of, until
@@ -135,7 +135,7 @@ def hears_of(served: Served, *gone: tuple[str, MemberState]) -> None:
     for number, ((name, state), address) in enumerate(zip(gone, free_addresses(len(gone)), strict=True), 1):
         peer = table.me.peer if name == table.me.name else Address(address)
         member = replace(table.me, replica=ReplicaId(number), name=name, peer=peer)
-        told = Record(member, Standing(member.generation, 0, state))
+        told = Record(member, MemberClaim(member.generation, 0, state))
         served.loop.call_soon_threadsafe(table.take_record, told, 0)
     until(lambda: len(table.peers) == len(gone))
 

@@ -27,8 +27,8 @@ from kvgossip.config import SIBLINGS_MAX
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_clock
 from kvgossip.model.ids import Kind, make_key
@@ -474,13 +474,13 @@ def test_a_rewind_of_another_cluster_writes_only_if_that_is_meant(
     assert served.get("/v1/kv/mine").status == 404
 
 
-def merged(count: int, size: int) -> MvEntry:
+def merged(count: int, size: int) -> MvRegister:
     """An entry as merges make it: each of its writes was made on a node that knew none of the others."""
     siblings = [
         Sibling(Dot(ONE, number), Stamp(number << 16), Value(b"%d " % number + bytes(size)))
         for number in range(1, count + 1)
     ]
-    return MvEntry(Cover({ONE: ((1, count),)}), tuple(siblings))
+    return MvRegister(VersionVector({ONE: ((1, count),)}), tuple(siblings))
 
 
 @pytest.mark.long

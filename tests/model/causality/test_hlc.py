@@ -17,9 +17,9 @@ from kvgossip.model.causality.hlc import (
     stamp_at,
     stamp_ms,
 )
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry, encode_entry
 from kvgossip.model.ids import Kind, ReplicaId
@@ -85,7 +85,7 @@ def test_a_stamp_beyond_the_year_3000_is_malformed_and_the_last_one_is_not() -> 
     """What a node could not issue itself it does not take either, or nothing could supersede it."""
     assert stamp_ms(STAMP_MAX) == STAMP_MS_MAX - 1
     for stamp, is_taken in ((STAMP_MAX, True), (Stamp(STAMP_MAX + 1), False), (Stamp((1 << 64) - 1), False)):
-        kv = encode_entry(KvEntry(DOT, stamp, Value(b"a")))
+        kv = encode_entry(LwwRegister(DOT, stamp, Value(b"a")))
         mv = encode_entry(mv_of(Sibling(DOT, stamp, None)))
         for kind, data in ((Kind.KV, kv), (Kind.MV, mv)):
             if is_taken:
@@ -95,5 +95,5 @@ def test_a_stamp_beyond_the_year_3000_is_malformed_and_the_last_one_is_not() -> 
                 decode_entry(KEYS[kind], data)
 
 
-def mv_of(sibling: Sibling) -> MvEntry:
-    return MvEntry(Cover.up_to([sibling.dot]), (sibling,))
+def mv_of(sibling: Sibling) -> MvRegister:
+    return MvRegister(VersionVector.up_to([sibling.dot]), (sibling,))

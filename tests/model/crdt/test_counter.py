@@ -7,9 +7,9 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
-from kvgossip.model.crdt.counter import CountedEntry, Plain, number_of, shown_value
+from kvgossip.model.crdt.counter import CounterEntry, Plain, number_of, shown_value
 from kvgossip.model.crdt.entry import merge_entries
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import Moment, added, element_replaced, renewed, replaced
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
@@ -21,7 +21,7 @@ NOW_MS = 1_000
 @dataclass
 class Node:
     writer: int
-    entry: Plain | CountedEntry | None = None
+    entry: Plain | CounterEntry | None = None
     seen: set[int] = field(default_factory=set)
     count: int = 0
 
@@ -108,7 +108,7 @@ def at(writer: ReplicaId, count: int, ms: int) -> Moment:
     return Moment(Dot(writer, count), stamp_at(ms), ms)
 
 
-def read(entry: Plain | CountedEntry, ms: int) -> bytes | None:
+def read(entry: Plain | CounterEntry, ms: int) -> bytes | None:
     shown = shown_value(entry, ms)
     return None if shown is None else shown.body
 
@@ -125,7 +125,7 @@ def test_a_number_ends_with_all_that_others_add() -> None:
 
 
 def test_a_touch_moves_the_end_of_a_number_that_others_add_to() -> None:
-    number = KvEntry(Dot(R1, 1), stamp_at(1), Value(b"5", "", 70))
+    number = LwwRegister(Dot(R1, 1), stamp_at(1), Value(b"5", "", 70))
     here = added(number, 2, 0, at(R1, 2, 20))
     there = renewed(number, 500, at(R2, 1, 30))
     merged = merge_entries(here, there)
@@ -135,13 +135,13 @@ def test_a_touch_moves_the_end_of_a_number_that_others_add_to() -> None:
 
 
 def test_a_touch_wins_over_no_write_and_over_what_has_expired() -> None:
-    text = KvEntry(Dot(R1, 1), stamp_at(1), Value(b"ada", "", 70))
+    text = LwwRegister(Dot(R1, 1), stamp_at(1), Value(b"ada", "", 70))
     touched = renewed(text, 500, at(R2, 1, 30))
-    assert isinstance(touched, KvEntry)
+    assert isinstance(touched, LwwRegister)
     deleted = replaced(text, None, at(R1, 2, 20))
     assert read(merge_entries(touched, deleted), 40) is None, "a logout stays"
-    assert merge_entries(text.husked(80), touched) == touched
-    assert merge_entries(touched.husked(600), touched).value is None
+    assert merge_entries(text.after_expiry(80), touched) == touched
+    assert merge_entries(touched.after_expiry(600), touched).value is None
     assert touched.unrenewed() == text
 
 

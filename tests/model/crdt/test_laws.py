@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from kvgossip.errors import EncodingError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.entry import Entry, merge_entries
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry, encode_entry, written_bytes
 from kvgossip.model.ids import Kind
@@ -90,7 +90,7 @@ def test_decoding_is_total_and_accepts_canonical_bytes_only(kind: Kind, data: st
     except EncodingError:
         return
     assert encode_entry(entry) == raw
-    if isinstance(entry, MvEntry | CountedEntry):
+    if isinstance(entry, MvRegister | CounterEntry):
         entry.check_invariants()
 
 
@@ -102,9 +102,9 @@ def test_a_node_may_take_the_bytes_of_expired_values_alone(
 ) -> None:
     """Others still hold them; a merge then keeps them gone, and readers see no difference."""
     entry = data.draw(ENTRIES[kind])
-    husk = entry.husked(expired_ms)
+    husk = entry.after_expiry(expired_ms)
     assert (husk is entry) == (husk == entry)
-    assert husk.husked(expired_ms) is husk
+    assert husk.after_expiry(expired_ms) is husk
     assert (husk.dots(), husk.known_dots()) == (entry.dots(), entry.known_dots())
     assert merge_entries(husk, entry) is husk
     assert merge_entries(entry, husk) == husk
@@ -122,7 +122,9 @@ def seen_by_readers(entry: Entry, wall_ms: int) -> object:
 def test_what_is_over_stays_over(kind: Kind, data: st.DataObject) -> None:
     """Each node removes by itself what has ended for good. A merge with one that has not brings nothing."""
     entry = data.draw(ENTRIES[kind])
-    if not isinstance(entry, MvEntry | CountedEntry) or isinstance(getattr(entry, "plain", None), KvEntry):
+    if not isinstance(entry, MvRegister | CounterEntry) or isinstance(
+        getattr(entry, "plain", None), LwwRegister
+    ):
         return
     closed = entry.closed(Stamp(2))
     assert (closed is entry) == (closed == entry)
@@ -156,7 +158,7 @@ def test_merge_loses_no_dot_that_the_other_side_does_not_supersede(kind: Kind, d
 
 def supersedes(entry: Entry, dot: Dot, held_by: Entry) -> bool:
     """True if ``entry`` knows better than ``held_by`` about ``dot``."""
-    if isinstance(entry, MvEntry):
+    if isinstance(entry, MvRegister):
         return entry.cover.covers(dot) and dot not in entry.dots()
-    assert isinstance(held_by, KvEntry)
+    assert isinstance(held_by, LwwRegister)
     return entry.merge(held_by) is entry and entry != held_by

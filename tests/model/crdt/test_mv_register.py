@@ -8,15 +8,15 @@ from hypothesis import strategies as st
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvEntry, Sibling, find_repeated, write_mv
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.mv_register import CONTEXT_RUNS_MAX, MvRegister, Sibling, find_repeated, write_mv
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import ReplicaId
 from tests.hypothesis_inputs import examples
 from tests.model.strategies import LAWS
 
 A, B, C = ReplicaId(1), ReplicaId(2), ReplicaId(3)
-EMPTY = Cover()
+EMPTY = VersionVector()
 
 
 def sibling(replica: ReplicaId, counter: int, body: bytes | None = b"v") -> Sibling:
@@ -24,17 +24,19 @@ def sibling(replica: ReplicaId, counter: int, body: bytes | None = b"v") -> Sibl
 
 
 def put(
-    current: MvEntry | None,
-    context: Cover | None,
+    current: MvRegister | None,
+    context: VersionVector | None,
     replica: ReplicaId,
     counter: int,
     body: bytes | None = None,
-) -> MvEntry:
+) -> MvRegister:
     """A value of its own, unless ``body`` says otherwise."""
     return write_mv(current, context, sibling(replica, counter, body or b"%d-%d" % (replica, counter)))[0]
 
 
-def delete(current: MvEntry, context: Cover | None, replica: ReplicaId, counter: int) -> MvEntry:
+def delete(
+    current: MvRegister, context: VersionVector | None, replica: ReplicaId, counter: int
+) -> MvRegister:
     return write_mv(current, context, sibling(replica, counter, None))[0]
 
 
@@ -45,7 +47,7 @@ def test_a_write_without_a_context_is_concurrent_with_everything() -> None:
 
 def test_a_write_replaces_exactly_what_its_context_saw() -> None:
     both = put(put(None, None, A, 1), None, B, 1)
-    entry = put(both, Cover.up_to([Dot(A, 1)]), C, 1)
+    entry = put(both, VersionVector.up_to([Dot(A, 1)]), C, 1)
     assert entry.dots() == (Dot(B, 1), Dot(C, 1))
 
 
@@ -53,14 +55,14 @@ def test_the_context_of_an_answer_covers_no_value_that_stands_beside_it() -> Non
     """Alice and Bob write at one node, and meet at another: what Bob saw there is not what Alice wrote."""
     alice = put(None, None, A, 1)
     both, bob = write_mv(alice, None, sibling(A, 2, b"bob 1"))
-    assert bob == Cover().with_run(A, 2, 2)
+    assert bob == VersionVector().with_run(A, 2, 2)
     again, bob = write_mv(both, bob, sibling(A, 3, b"bob 2"))
     assert again.dots() == (Dot(A, 1), Dot(A, 3))
     elsewhere, _ = write_mv(None, bob, sibling(B, 1, b"bob 3"))
     assert elsewhere.cover.cloud == ((A, 2, 3),)
     met = elsewhere.merge(again)
     assert met.dots() == (Dot(A, 1), Dot(B, 1))
-    assert met.cover == Cover.up_to([Dot(A, 3), Dot(B, 1)])
+    assert met.cover == VersionVector.up_to([Dot(A, 3), Dot(B, 1)])
 
 
 def test_a_client_that_is_alone_on_a_key_never_has_a_cloud() -> None:
@@ -68,7 +70,7 @@ def test_a_client_that_is_alone_on_a_key_never_has_a_cloud() -> None:
     for counter in (1, 5, 9):
         entry, context = write_mv(entry, context, sibling(A, counter, b"%d" % counter))
         assert entry.dots() == (Dot(A, counter),)
-        assert context == entry.cover == Cover.up_to([Dot(A, counter)])
+        assert context == entry.cover == VersionVector.up_to([Dot(A, counter)])
 
 
 def test_a_context_ahead_of_the_node_supersedes_what_arrives_later() -> None:
@@ -115,9 +117,9 @@ def test_a_deleted_key_is_usable_again_and_its_tombstone_takes_no_room() -> None
 
 def test_one_dot_with_two_values_still_has_one_winner_everywhere() -> None:
     """Only a node that broke its word issues this."""
-    one = MvEntry(Cover.up_to([Dot(A, 1)]), (sibling(A, 1, b"a"),))
-    two = MvEntry(Cover.up_to([Dot(A, 1)]), (sibling(A, 1, b"b"),))
-    gone = MvEntry(Cover.up_to([Dot(A, 1)]), (sibling(A, 1, None),))
+    one = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, b"a"),))
+    two = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, b"b"),))
+    gone = MvRegister(VersionVector.up_to([Dot(A, 1)]), (sibling(A, 1, None),))
     assert one.merge(two) == two.merge(one) == two
     assert one.merge(gone) == gone.merge(one) == gone
 
@@ -137,7 +139,7 @@ def test_a_write_that_its_client_wants_anew_is_no_repeat() -> None:
     entry = put(None, None, A, 1, b"same")
     assert find_repeated(entry, entry.cover, Value(b"same")) is None, "it replaces what it has seen"
     assert find_repeated(entry, None, Value(b"other")) is None
-    assert find_repeated(entry, Cover.up_to([Dot(B, 4)]), Value(b"same")) is None, "it knows more"
+    assert find_repeated(entry, VersionVector.up_to([Dot(B, 4)]), Value(b"same")) is None, "it knows more"
     expiring, _ = write_mv(None, None, Sibling(Dot(A, 1), Stamp(1), Value(b"s", "", 50)))
     assert find_repeated(expiring, None, Value(b"s", "", 50)) is None, "its time begins anew"
 
@@ -155,7 +157,7 @@ def test_equal_values_are_shown_as_one_and_replaced_as_one() -> None:
     both = put(None, None, A, 1, b"milk").merge(put(None, None, B, 1, b"milk"))
     assert len(both.siblings) == 2
     assert [s.value for s in both.live(0)] == [Value(b"milk")]
-    assert put(both, Cover.up_to([Dot(A, 1)]), A, 2, b"eggs").dots() == (Dot(A, 2),)
+    assert put(both, VersionVector.up_to([Dot(A, 1)]), A, 2, b"eggs").dots() == (Dot(A, 2),)
 
 
 @pytest.mark.parametrize(
@@ -197,7 +199,7 @@ def test_the_context_of_an_answer_has_a_bounded_cloud() -> None:
 class Client:
     """It always sends the last context that it got, with reads too."""
 
-    context: Cover | None = None
+    context: VersionVector | None = None
     shown: frozenset[bytes] = frozenset()
 
 
@@ -205,7 +207,7 @@ class Client:
 class World:
     """Nodes that write and merge; what each write's client had been shown is the judge."""
 
-    entries: dict[ReplicaId, MvEntry | None] = field(default_factory=lambda: dict.fromkeys((A, B, C)))
+    entries: dict[ReplicaId, MvRegister | None] = field(default_factory=lambda: dict.fromkeys((A, B, C)))
     counters: dict[ReplicaId, int] = field(default_factory=lambda: dict.fromkeys((A, B, C), 0))
     replaced: dict[bytes, frozenset[bytes]] = field(default_factory=dict)
     """Of each body written: what its client had been shown."""
@@ -236,7 +238,7 @@ class World:
             client.context = entry.cover if client.context is None else entry.cover.join(client.context)
             client.shown |= {self.dots[dot] for dot in entry.dots()}
 
-    def check(self, entry: MvEntry) -> None:
+    def check(self, entry: MvRegister) -> None:
         """Nothing that the entry has seen is gone unseen, and no client stands beside itself."""
         entry.check_invariants()
         standing = {self.dots[dot] for dot in entry.dots()}

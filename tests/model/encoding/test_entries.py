@@ -9,10 +9,10 @@ from kvgossip.errors import EncodingError, KeyNameError, LimitError
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.intervals import Runs
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import DEFAULT_CONTENT_TYPE, Value
 from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_entry, peek_stamp
 from kvgossip.model.ids import (
@@ -20,27 +20,27 @@ from kvgossip.model.ids import (
     Kind,
     ReplicaId,
     check_key,
+    collection_of,
     element_name,
     elements_of,
     is_element,
     is_whole,
     kind_of,
+    make_collection_key,
     make_element,
     make_key,
-    make_whole,
     name_of,
-    whole_of,
 )
 from tests.model.strategies import KEYS
 
 R1, R2 = ReplicaId(1), ReplicaId(2)
 DOT = Dot(R1, 1)
 STAMP = Stamp(1 << 16)
-KV = KvEntry(DOT, STAMP, Value(b"body", "text/plain", 9))
+KV = LwwRegister(DOT, STAMP, Value(b"body", "text/plain", 9))
 PUT = Sibling(DOT, STAMP, Value(b"a"))
 GONE = Sibling(Dot(R1, 2), STAMP, None)
-VECTOR = Cover.up_to([Dot(R1, 2), Dot(R2, 1)])
-MV = MvEntry(VECTOR, (PUT, GONE))
+VECTOR = VersionVector.up_to([Dot(R1, 2), Dot(R2, 1)])
+MV = MvRegister(VECTOR, (PUT, GONE))
 
 
 def refused(entry: Entry, kind: Kind, match: str) -> None:
@@ -67,53 +67,53 @@ def test_another_format_version_is_refused(kind: Kind, entry: Entry) -> None:
 
 
 def test_the_default_content_type_has_one_spelling() -> None:
-    refused(KvEntry(DOT, STAMP, Value(b"", DEFAULT_CONTENT_TYPE)), Kind.KV, "spelled out")
+    refused(LwwRegister(DOT, STAMP, Value(b"", DEFAULT_CONTENT_TYPE)), Kind.KV, "spelled out")
 
 
 def test_a_content_type_that_could_split_a_header_is_refused() -> None:
-    refused(KvEntry(DOT, STAMP, Value(b"", "a\r\nSet-Cookie: b")), Kind.KV, "printable")
-    data = encode_entry(KvEntry(DOT, STAMP, Value(b"", "ab")))
+    refused(LwwRegister(DOT, STAMP, Value(b"", "a\r\nSet-Cookie: b")), Kind.KV, "printable")
+    data = encode_entry(LwwRegister(DOT, STAMP, Value(b"", "ab")))
     with pytest.raises(EncodingError):
         decode_entry(KEYS[Kind.KV], data.replace(b"ab", b"a\xff"))
 
 
 def test_an_expiry_beyond_the_year_3000_is_refused() -> None:
-    latest = KvEntry(DOT, STAMP, Value(b"", "", STAMP_MS_MAX))
+    latest = LwwRegister(DOT, STAMP, Value(b"", "", STAMP_MS_MAX))
     assert decode_entry(KEYS[Kind.KV], encode_entry(latest)) == latest
-    refused(KvEntry(DOT, STAMP, Value(b"", "", STAMP_MS_MAX + 1)), Kind.KV, "expiry")
+    refused(LwwRegister(DOT, STAMP, Value(b"", "", STAMP_MS_MAX + 1)), Kind.KV, "expiry")
 
 
 def test_an_expiry_of_zero_has_one_spelling() -> None:
-    data = bytearray(encode_entry(KvEntry(DOT, STAMP, Value(b"", "", 9))))
+    data = bytearray(encode_entry(LwwRegister(DOT, STAMP, Value(b"", "", 9))))
     data[data.index(9)] = 0
     with pytest.raises(EncodingError, match="expiry"):
         decode_entry(KEYS[Kind.KV], bytes(data))
 
 
 def test_bytes_behind_a_tombstone_are_refused() -> None:
-    tombstone = encode_entry(KvEntry(DOT, STAMP, None))
+    tombstone = encode_entry(LwwRegister(DOT, STAMP, None))
     with pytest.raises(EncodingError, match="tombstone"):
         decode_entry(KEYS[Kind.KV], tombstone + b"\0")
 
 
 @pytest.mark.parametrize("flags", [2 | 1, 4 | 2 | 1, 0x80])
 def test_unknown_flags_are_refused(flags: int) -> None:
-    data = bytearray(encode_entry(KvEntry(DOT, STAMP, Value(b"a" * 50))))
+    data = bytearray(encode_entry(LwwRegister(DOT, STAMP, Value(b"a" * 50))))
     data[1] = flags
     with pytest.raises(EncodingError, match="flags"):
         decode_entry(KEYS[Kind.KV], bytes(data))
 
 
 def test_a_dot_is_of_a_replica_and_counted_from_1() -> None:
-    refused(KvEntry(Dot(ReplicaId(0), 1), STAMP, None), Kind.KV, "dot")
-    refused(KvEntry(Dot(R1, 0), STAMP, None), Kind.KV, "dot")
-    refused(MvEntry(Cover({R1: ((1, 0),)}), ()), Kind.MV, "dot")
+    refused(LwwRegister(Dot(ReplicaId(0), 1), STAMP, None), Kind.KV, "dot")
+    refused(LwwRegister(Dot(R1, 0), STAMP, None), Kind.KV, "dot")
+    refused(MvRegister(VersionVector({R1: ((1, 0),)}), ()), Kind.MV, "dot")
 
 
 def test_siblings_and_vector_have_one_order() -> None:
-    refused(MvEntry(VECTOR, (GONE, PUT)), Kind.MV, "order of dot")
-    refused(MvEntry(VECTOR, (PUT, PUT)), Kind.MV, "order of dot")
-    data = encode_entry(MvEntry(VECTOR, ()))
+    refused(MvRegister(VECTOR, (GONE, PUT)), Kind.MV, "order of dot")
+    refused(MvRegister(VECTOR, (PUT, PUT)), Kind.MV, "order of dot")
+    data = encode_entry(MvRegister(VECTOR, ()))
     first, second = data[5:21], data[21:37]
     for vector in (second + first, first + first):
         with pytest.raises(EncodingError, match="order of replica"):
@@ -121,8 +121,8 @@ def test_siblings_and_vector_have_one_order() -> None:
 
 
 def test_a_sibling_above_the_vector_is_refused() -> None:
-    refused(MvEntry(Cover.up_to([Dot(R1, 1)]), (PUT, GONE)), Kind.MV, "above the vector")
-    refused(MvEntry(Cover({R1: ((2, 2),)}), (GONE,)), Kind.MV, "above the vector")
+    refused(MvRegister(VersionVector.up_to([Dot(R1, 1)]), (PUT, GONE)), Kind.MV, "above the vector")
+    refused(MvRegister(VersionVector({R1: ((2, 2),)}), (GONE,)), Kind.MV, "above the vector")
 
 
 @pytest.mark.parametrize(
@@ -130,11 +130,11 @@ def test_a_sibling_above_the_vector_is_refused() -> None:
 )
 def test_a_cloud_has_one_form(runs: Runs) -> None:
     """Runs that touch are one, in order, and not reversed."""
-    refused(MvEntry(Cover({R1: runs}), ()), Kind.MV, "cloud")
+    refused(MvRegister(VersionVector({R1: runs}), ()), Kind.MV, "cloud")
 
 
 def test_an_empty_cloud_is_refused() -> None:
-    data = encode_entry(MvEntry(VECTOR, ()))
+    data = encode_entry(MvRegister(VECTOR, ()))
     with pytest.raises(EncodingError, match="cloud"):
         decode_entry(KEYS[Kind.MV], b"\x02" + data[1:37] + bytes(4) + data[37:])
 
@@ -161,7 +161,7 @@ def test_counts_and_lengths_that_lie_cost_nothing() -> None:
 
 
 def test_the_stamp_of_a_kv_entry_is_read_without_decoding_it() -> None:
-    for entry in (KV, KvEntry(DOT, STAMP, None)):
+    for entry in (KV, LwwRegister(DOT, STAMP, None)):
         assert peek_stamp(KEYS[Kind.KV], encode_entry(entry)) == STAMP
     assert peek_stamp(KEYS[Kind.MV], encode_entry(MV)) == 0, "no stamp alone decides between siblings"
 
@@ -200,20 +200,22 @@ def test_a_key_of_a_peer_is_checked(raw: bytes) -> None:
 
 
 def test_a_set_or_map_and_its_elements_lie_side_by_side() -> None:
-    whole = make_whole(Kind.SET, b"a/b")
+    whole = make_collection_key(Kind.SET, b"a/b")
     member = make_element(whole, "x\0é".encode())
-    assert (whole_of(member), element_name(member)) == (whole, "x\0é".encode())
+    assert (collection_of(member), element_name(member)) == (whole, "x\0é".encode())
     assert (is_whole(whole), is_element(whole)) == (True, False)
     assert (is_whole(member), is_element(member)) == (False, True)
     first, end = elements_of(whole)
-    assert whole < first == make_element(whole, b"") <= member < end <= make_whole(Kind.SET, b"a/b\x01")
+    assert (
+        whole < first == make_element(whole, b"") <= member < end <= make_collection_key(Kind.SET, b"a/b\x01")
+    )
     assert not is_whole(make_key(Kind.KV, b"a"))
 
 
 def test_an_element_out_of_bounds_is_refused() -> None:
     with pytest.raises(KeyNameError, match="zero byte"):
-        make_whole(Kind.MAP, b"a\0b")
-    whole = make_whole(Kind.MAP, b"a" * 1000)
+        make_collection_key(Kind.MAP, b"a\0b")
+    whole = make_collection_key(Kind.MAP, b"a" * 1000)
     assert len(make_element(whole, b"x" * 23)) == KEY_BYTES_MAX + 1
     with pytest.raises(LimitError, match="total 1024 bytes, but the limit is 1023; use a hash"):
         make_element(whole, b"x" * 24)

@@ -5,21 +5,29 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import Part
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.expiry import End, EndRow
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.expiry import CollectionExpiry, End
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.digest import bytes_digest, entry_digest, key_hash
 from kvgossip.model.encoding.entries import decode_clock, decode_entry, encode_clock, encode_entry
 from kvgossip.model.encoding.members import decode_member, encode_member
-from kvgossip.model.gc.horizon import Frontier
-from kvgossip.model.ids import Address, Generation, Kind, ReplicaId, make_element, make_key, make_whole
-from kvgossip.model.member import Member, MemberRow, MemberState, Standing
+from kvgossip.model.gc.horizon import GcHorizon
+from kvgossip.model.ids import (
+    Address,
+    Generation,
+    Kind,
+    ReplicaId,
+    make_collection_key,
+    make_element,
+    make_key,
+)
+from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.model.tokens.causal_context import decode_context, encode_context
 
 R1, R2 = ReplicaId(0x0102030405060708), ReplicaId(0xFFFEFDFCFBFAF9F8)
@@ -27,18 +35,18 @@ DOT = Dot(R1, 300)
 STAMP = Stamp((1_700_000_000_000 << 16) | 7)
 SECRET = ClusterSecret.derive("golden", b"a secret of sixteen bytes")
 KEY = make_key(Kind.MV, b"a/key")
-VECTOR = Cover.up_to([Dot(R1, 301), Dot(R2, 2)])
+VECTOR = VersionVector.up_to([Dot(R1, 301), Dot(R2, 2)])
 
 ENTRIES: dict[str, tuple[Kind, Entry]] = {
-    "kv value": (Kind.KV, KvEntry(DOT, STAMP, Value(b"hello"))),
-    "kv empty value": (Kind.KV, KvEntry(DOT, STAMP, Value(b""))),
-    "kv content type": (Kind.KV, KvEntry(DOT, STAMP, Value(b"{}", "application/json"))),
-    "kv expiry": (Kind.KV, KvEntry(DOT, STAMP, Value(b"hello", "", 1_800_000_000_000))),
-    "kv tombstone": (Kind.KV, KvEntry(DOT, STAMP, None)),
-    "mv value": (Kind.MV, MvEntry(Cover.up_to([DOT]), (Sibling(DOT, STAMP, Value(b"hello")),))),
+    "kv value": (Kind.KV, LwwRegister(DOT, STAMP, Value(b"hello"))),
+    "kv empty value": (Kind.KV, LwwRegister(DOT, STAMP, Value(b""))),
+    "kv content type": (Kind.KV, LwwRegister(DOT, STAMP, Value(b"{}", "application/json"))),
+    "kv expiry": (Kind.KV, LwwRegister(DOT, STAMP, Value(b"hello", "", 1_800_000_000_000))),
+    "kv tombstone": (Kind.KV, LwwRegister(DOT, STAMP, None)),
+    "mv value": (Kind.MV, MvRegister(VersionVector.up_to([DOT]), (Sibling(DOT, STAMP, Value(b"hello")),))),
     "mv siblings": (
         Kind.MV,
-        MvEntry(
+        MvRegister(
             VECTOR,
             (
                 Sibling(Dot(R1, 301), STAMP, Value(b"one", "text/plain", 1_800_000_000_000)),
@@ -48,18 +56,21 @@ ENTRIES: dict[str, tuple[Kind, Entry]] = {
     ),
     "mv tombstone sibling": (
         Kind.MV,
-        MvEntry(VECTOR, (Sibling(DOT, STAMP, Value(b"one")), Sibling(Dot(R2, 2), STAMP, None))),
+        MvRegister(VECTOR, (Sibling(DOT, STAMP, Value(b"one")), Sibling(Dot(R2, 2), STAMP, None))),
     ),
 }
 CLOUD = VECTOR.with_run(R1, 400, 402).with_run(ReplicaId(3), 7, 7)
-ENTRIES["mv with a cloud"] = (Kind.MV, MvEntry(CLOUD, (Sibling(DOT, STAMP, Value(b"one")),)))
+ENTRIES["mv with a cloud"] = (Kind.MV, MvRegister(CLOUD, (Sibling(DOT, STAMP, Value(b"one")),)))
 END = End(Dot(R2, 9), STAMP, 1_800_000_000_000, Stamp(5))
 TALLY = (Part(R1, 300, 17, STAMP, 299, 0), Part(R2, 5, -3, STAMP, 5, -3))
-FIVE = KvEntry(DOT, STAMP, Value(b"5"))
+FIVE = LwwRegister(DOT, STAMP, Value(b"5"))
 ENTRIES |= {
-    "kv touch": (Kind.KV, KvEntry(DOT, STAMP, Value(b"hello")).touched(Dot(R2, 9), STAMP, 1_800_000_000_000)),
-    "kv number": (Kind.KV, CountedEntry(FIVE, TALLY, END)),
-    "map number": (Kind.MAP, CountedEntry(None, TALLY[:1], None)),
+    "kv touch": (
+        Kind.KV,
+        LwwRegister(DOT, STAMP, Value(b"hello")).touched(Dot(R2, 9), STAMP, 1_800_000_000_000),
+    ),
+    "kv number": (Kind.KV, CounterEntry(FIVE, TALLY, END)),
+    "map number": (Kind.MAP, CounterEntry(None, TALLY[:1], None)),
 }
 CLOCK = NodeClock({R1: ((1, 300), (302, 302)), R2: ((2, 9),)})
 MEMBER = MemberRow(
@@ -75,7 +86,7 @@ MEMBER = MemberRow(
         1,
         (("rack", "7"), ("tier", "")),
     ),
-    Standing(Generation(3), 9, MemberState.DOWN),
+    MemberClaim(Generation(3), 9, MemberState.DOWN),
     1_700_000_000_000,
 )
 
@@ -153,17 +164,17 @@ GOLDEN: dict[str, str] = {
 @pytest.mark.parametrize("name", ENTRIES)
 def test_the_bytes_of_entries_stand_still(name: str) -> None:
     kind, entry = ENTRIES[name]
-    key = make_element(make_whole(kind, b"k"), b"e") if kind is Kind.MAP else make_key(kind, b"k")
+    key = make_element(make_collection_key(kind, b"k"), b"e") if kind is Kind.MAP else make_key(kind, b"k")
     assert encode_entry(entry).hex() == GOLDEN[name]
     assert decode_entry(key, bytes.fromhex(GOLDEN[name])) == entry
 
 
 def test_the_bytes_of_ends_stand_still() -> None:
-    row, frontier = EndRow(END), Frontier(7, CLOCK, STAMP, 1_700_000_000_000, 1_600_000_000_000)
+    row, frontier = CollectionExpiry(END), GcHorizon(7, CLOCK, STAMP, 1_700_000_000_000, 1_600_000_000_000)
     assert encode_entry(row).hex() == GOLDEN["end row"]
-    assert decode_entry(make_whole(Kind.SET, b"k"), bytes.fromhex(GOLDEN["end row"])) == row
+    assert decode_entry(make_collection_key(Kind.SET, b"k"), bytes.fromhex(GOLDEN["end row"])) == row
     assert frontier.encode().hex() == GOLDEN["frontier with ends"]
-    assert Frontier.decode(bytes.fromhex(GOLDEN["frontier with ends"])) == frontier
+    assert GcHorizon.decode(bytes.fromhex(GOLDEN["frontier with ends"])) == frontier
 
 
 def test_the_bytes_of_a_clock_stand_still() -> None:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvgossip.errors import ContextError
 from kvgossip.model.causality.dot import Dot
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.cluster_secret import ClusterSecret, mac
 from kvgossip.model.ids import ID_MAX, Key, Kind, ReplicaId, make_key
 from kvgossip.model.tokens.causal_context import CONTEXT_CHARS_MAX, decode_context, encode_context
@@ -16,7 +16,7 @@ from tests.model.strategies import LAWS, covers
 
 SECRET = ClusterSecret.derive("test", b"sixteen bytes or more")
 KEY = make_key(Kind.MV, b"k")
-VECTOR = Cover.up_to([Dot(ReplicaId(1), 5), Dot(ReplicaId(ID_MAX), ID_MAX)])
+VECTOR = VersionVector.up_to([Dot(ReplicaId(1), 5), Dot(ReplicaId(ID_MAX), ID_MAX)])
 CONTEXT = encode_context(SECRET, KEY, VECTOR)
 
 
@@ -28,7 +28,7 @@ def with_mac(body: bytes) -> str:
 
 @LAWS
 @given(covers)
-def test_a_context_comes_back_as_the_cover_it_was(cover: Cover) -> None:
+def test_a_context_comes_back_as_the_cover_it_was(cover: VersionVector) -> None:
     assert decode_context(SECRET, KEY, encode_context(SECRET, KEY, cover)) == cover
     assert decode_context(SECRET, KEY, CONTEXT) == VECTOR
 
@@ -100,5 +100,5 @@ def test_an_oversize_context_is_refused_before_it_is_decoded() -> None:
 
 
 def test_a_vector_of_3000_replicas_fits_a_context() -> None:
-    vector = Cover.up_to(Dot(ReplicaId(r), r) for r in range(1, 3_001))
+    vector = VersionVector.up_to(Dot(ReplicaId(r), r) for r in range(1, 3_001))
     assert decode_context(SECRET, KEY, encode_context(SECRET, KEY, vector)) == vector

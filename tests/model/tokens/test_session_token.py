@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from kvgossip.errors import TokenError
 from kvgossip.model.causality.dot import Dot, first_counter
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.gc.horizon import FIRST, Frontier
+from kvgossip.model.gc.horizon import FIRST, GcHorizon
 from kvgossip.model.ids import ReplicaId
 from kvgossip.model.tokens.session_token import Session, decode_session, encode_session
 from tests.node.manual_replica import SECRET
@@ -29,26 +29,26 @@ def session_with(dots, frontier=FIRST):
 @given(some_dots, some_dots, some_dots, st.booleans())
 def test_only_a_node_that_holds_what_was_shown_holds_the_session(shown, beyond, agreed, is_new):
     """Also if the frontier covers some of it, and if it had to be folded."""
-    frontier = Frontier(2, NodeClock().with_dots(agreed))
+    frontier = GcHorizon(2, NodeClock().with_dots(agreed))
     shown_with = FIRST if is_new else frontier
     session = sent(session_with(shown, shown_with), frontier)
     node = frontier.seen.with_dots(beyond)
     if session.is_held(node, frontier):
         assert node.covers_all(shown)
     assert session.is_held(node.join(NodeClock({ReplicaId(r): ((1, 60),) for r in (1, 2, 3)})), frontier)
-    assert not session.is_held(node, Frontier(1))
+    assert not session.is_held(node, GcHorizon(1))
 
 
 def test_what_the_frontier_covers_takes_no_room():
     seen = NodeClock({ReplicaId(1): ((1, 10),)})
-    frontier = Frontier(2, seen)
+    frontier = GcHorizon(2, seen)
     for shown_with in (FIRST, frontier):
         session = session_with([Dot(ReplicaId(1), 5), Dot(ReplicaId(1), 11)], shown_with)
         assert sent(session, frontier).shown == NodeClock({ReplicaId(1): ((11, 11),)})
 
 
 def test_who_reads_what_every_member_has_had_needs_a_node_that_knows_so():
-    frontier = Frontier(2, NodeClock({ReplicaId(1): ((1, 10),)}))
+    frontier = GcHorizon(2, NodeClock({ReplicaId(1): ((1, 10),)}))
     session = Session().with_dots([Dot(ReplicaId(1), 5)], frontier.seen, frontier)
     assert not session.is_held(frontier.seen, FIRST)
     assert session.with_dots([Dot(ReplicaId(1), 6)], frontier.seen, frontier) is session

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.errors import CommitRefusedError
 from kvgossip.model.causality.hlc import stamp_ms
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Address, Key
 from kvgossip.node.clocks.wall_clock import META_CORRECTION
@@ -116,7 +116,7 @@ def gone_from(hand: Hand, state: str) -> list[Address]:
 def reads(hand: Hand, key: Key) -> bytes | None:
     """What a GET shows."""
     entry = hand.replica.get(key)
-    assert isinstance(entry, KvEntry)
+    assert isinstance(entry, LwwRegister)
     value = entry.live(hand.replica.wall_ms(hand.now))
     return None if value is None else value.body
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, make_element, make_whole
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.write_path.operations import Touch, Write
 from kvgossip.wire.codec import decode
@@ -98,7 +98,7 @@ def test_an_element_that_becomes_a_tombstone_in_a_merge_is_collected_within_seco
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A slow member still has the element of a set that has ended, and offers it to the other one."""
-    whole = make_whole(Kind.SET, b"session")
+    whole = make_collection_key(Kind.SET, b"session")
     element = make_element(whole, b"ada")
     one, slow = hands = two()
     one.write(element, b"")

@@ -5,18 +5,18 @@ import pytest
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp, stamp_at
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.crdt.counter import CountedEntry
+from kvgossip.model.crdt.counter import CounterEntry
 from kvgossip.model.crdt.counter_shards import Part
 from kvgossip.model.crdt.expiry import End
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.gc.horizon import Frontier
+from kvgossip.model.gc.horizon import GcHorizon
 from kvgossip.model.gc.resurrection import without_outdated_end
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.node.gc import counter_resets as resets
 from kvgossip.node.write_path.operations import Add, Drop, Touch, Write
 from kvgossip.sim.datatypes import late_updates as late_news
 from kvgossip.sim.datatypes import stale_rejoin as comebacks
-from kvgossip.sim.datatypes.cluster import DOWN_MS, Trio
+from kvgossip.sim.datatypes.cluster import DOWN_MS, ThreeNodeCluster
 from kvgossip.sim.datatypes.partition_cases import MAP, STR, X
 from kvgossip.sim.datatypes.stale_rejoin import COLLECTED_MS
 from tests.node.manual_replica import Hand, kv
@@ -25,11 +25,11 @@ from tests.suites import long
 TTL_MS = 120_000
 
 
-def shown(trio: Trio, key: Key) -> list[bytes | None]:
+def shown(trio: ThreeNodeCluster, key: Key) -> list[bytes | None]:
     return [None if (value := trio.read(node, key)) is None else value.body for node in trio.nodes]
 
 
-def come_back(trio: Trio) -> None:
+def come_back(trio: ThreeNodeCluster) -> None:
     trio.cut = frozenset()
     trio.advance(DOWN_MS)
     trio.heal()
@@ -38,7 +38,7 @@ def come_back(trio: Trio) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("key", [STR, X])
 def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None:
-    trio = Trio(1)
+    trio = ThreeNodeCluster(1)
     one, two, away = trio.nodes
     trio.change(away, Add(key, 1_000))
     trio.cut_off_and_forget(away)
@@ -57,7 +57,7 @@ def test_a_deleted_counter_does_not_come_back_with_its_old_sum(key: Key) -> None
 @pytest.mark.parametrize("key", [STR, X])
 @pytest.mark.parametrize("added", [0, 1])
 def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key, added: int) -> None:
-    trio = Trio(1)
+    trio = ThreeNodeCluster(1)
     one, restored, away = trio.nodes
     trio.change(away, Add(key, 1_000))
     trio.heal()
@@ -82,7 +82,7 @@ def test_a_deleted_sum_stays_deleted_if_an_older_copy_comes_back_first(key: Key,
 @pytest.mark.long
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_forgotten: bool) -> None:
-    trio = Trio(1)
+    trio = ThreeNodeCluster(1)
     one, restored, writer = trio.nodes
     trio.change(writer, Add(STR, 1_000))
     trio.heal()
@@ -109,7 +109,7 @@ def test_a_writer_does_not_continue_from_an_older_copy_of_its_deleted_sum(is_for
 @pytest.mark.parametrize("is_past", [False, long(True)])
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_a_restored_node_does_not_bring_back_a_ttl(is_deleted: bool, is_past: bool) -> None:
-    trio = Trio(1)
+    trio = ThreeNodeCluster(1)
     one, _, restored = trio.nodes
     for key, whole in ((STR, STR), (X, MAP)):
         trio.change(one, Add(key, 5))
@@ -143,12 +143,12 @@ def test_what_a_forgotten_node_wrote_outlasts_a_ttl_that_was_removed() -> None:
 
 def test_a_member_that_has_not_collected_a_counter_yet_does_not_give_its_ttl_to_the_next() -> None:
     old = End(Dot(ReplicaId(1), 1), stamp_at(1_000), 90_000, Stamp(0))
-    frontier = Frontier(2, NodeClock().with_dots([old.dot]), stamp_at(2_000))
-    anew = CountedEntry(None, (Part(ReplicaId(2), 1, 5, stamp_at(3_000), 0, 0),), None)
-    theirs = anew.merge(CountedEntry(None, (), old))
+    frontier = GcHorizon(2, NodeClock().with_dots([old.dot]), stamp_at(2_000))
+    anew = CounterEntry(None, (Part(ReplicaId(2), 1, 5, stamp_at(3_000), 0, 0),), None)
+    theirs = anew.merge(CounterEntry(None, (), old))
     assert theirs.live(90_000) is None
     assert theirs.merge(without_outdated_end(anew, theirs, frontier)).live(90_000) == anew.live(90_000)
-    assert without_outdated_end(anew, theirs, Frontier(2)) is theirs, "an end that is news counts"
+    assert without_outdated_end(anew, theirs, GcHorizon(2)) is theirs, "an end that is news counts"
 
 
 @pytest.mark.long
@@ -162,15 +162,15 @@ def test_busy_writers_displace_their_own_reset_records_first(monkeypatch: pytest
     staging = Hand().replica._staging
     away, busy = ReplicaId(1), ReplicaId(2)
 
-    def counter(writer: ReplicaId, last: int, total: int, reset: int, reset_total: int) -> CountedEntry:
-        return CountedEntry(None, (Part(writer, last, total, Stamp(1), reset, reset_total),), None)
+    def counter(writer: ReplicaId, last: int, total: int, reset: int, reset_total: int) -> CounterEntry:
+        return CounterEntry(None, (Part(writer, last, total, Stamp(1), reset, reset_total),), None)
 
-    records = resets.Resets(staging)
+    records = resets.CounterResets(staging)
     records.note(STR, counter(away, 7, 1_000, 7, 1_000))
     for number in range(500):
         records.note(kv(f"{number}"), counter(busy, 7, 1, 7, 1))
     sizes = [len(staging.find_meta(f"{resets.META_RESETS}{index}") or b"") for index in range(2)]
     assert sizes == [40 * resets.BUCKET_READINGS] * 2
-    read_again = resets.Resets(staging)
+    read_again = resets.CounterResets(staging)
     assert read_again.applied(STR, counter(away, 9, 1_001, 0, 0), None).parts[0].worth == 1
     assert read_again.applied(STR, counter(away, 9, 3, 8, 0), None).parts[0].worth == 3, "a later life"

@@ -7,8 +7,8 @@ import pytest
 from kvgossip.errors import CommitRefusedError, CorruptRowError, EncodingError, OutcomeUnknownError
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
-from kvgossip.model.gc.horizon import NUMBER_MAX, Frontier
-from kvgossip.model.ids import Key, Kind, make_element, make_whole
+from kvgossip.model.gc.horizon import NUMBER_MAX, GcHorizon
+from kvgossip.model.ids import Key, Kind, make_collection_key, make_element
 from kvgossip.node.health import Vitals
 from kvgossip.node.interface.effects import Send
 from kvgossip.node.write_path.gc_index import META_UNINDEXED
@@ -466,7 +466,7 @@ def test_a_garbled_frontier_is_told_at_the_start() -> None:
 def test_a_peer_that_names_the_last_frontier_breaks_nothing() -> None:
     one, liar = quick("n1"), quick("n2", "n1", start=2)
     run([one, liar], 3_000)
-    one.receive(liar, FrontierShare(Frontier(NUMBER_MAX).encode()))
+    one.receive(liar, FrontierShare(GcHorizon(NUMBER_MAX).encode()))
     run([one, liar], 500)
     liar.replica.leave(liar.now)
     run([one, liar], 1_500)
@@ -480,7 +480,7 @@ def test_a_peer_that_names_the_last_frontier_breaks_nothing() -> None:
 @pytest.mark.long
 def test_the_end_of_a_set_stays_until_all_members_have_removed_its_elements(monkeypatch):
     """An element that comes from a slow member would else be there again, and never end."""
-    whole = make_whole(Kind.SET, b"session")
+    whole = make_collection_key(Kind.SET, b"session")
     element = make_element(whole, b"ada")
     hands = three()
     leader, other, slow = sorted(hands, key=lambda hand: hand.replica.status().replica)

@@ -7,9 +7,9 @@ import pytest
 from kvgossip.config import ENTRY_BYTES_MAX, VALUE_BYTES_MAX
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind, ReplicaId, make_key
@@ -44,7 +44,7 @@ def test_an_entry_of_the_far_future_is_merged_and_does_not_pull_the_clock_along(
     hand, peer = Hand(), Hand("n2")
     hand.meet(peer)
     ahead = WALL_MS + 10 * 365 * 86_400_000
-    entry = KvEntry(Dot(ReplicaId(99), 1), stamp_at(ahead), Value(b"future"))
+    entry = LwwRegister(Dot(ReplicaId(99), 1), stamp_at(ahead), Value(b"future"))
     hand.receive(peer, m.RumorPush(1, (m.Carried(kv("a"), encode_entry(entry)),), ()))
     hand.commit()
     assert hand.bodies(kv("a")) == [b"future"]
@@ -103,7 +103,7 @@ def test_an_exchange_in_which_an_entry_was_refused_takes_no_clock_over() -> None
 def test_a_client_that_sends_the_last_context_never_makes_siblings_with_itself() -> None:
     one, two = Hand("n1"), Hand("n2", seeds=["n1"])
     run([one, two], 50)
-    context = Cover()
+    context = VersionVector()
     for i in range(10):  # it moves between nodes faster than the news does
         result = (one, two)[i % 2].write(mv("a"), b"%d" % i, context=context)
         assert result.context is not None
@@ -157,7 +157,7 @@ def test_an_mv_key_that_five_cut_off_nodes_filled_to_its_limit_replicates() -> N
     assert len(roots(hands)) == 1
     entries = [hand.replica.get(mv("full")) for hand in hands]
     entry = entries[3]
-    assert isinstance(entry, MvEntry)
+    assert isinstance(entry, MvRegister)
     assert len(entry.siblings) == 20
     # ... and its successor, still beyond an inline entry, by rumor.
     hands[3].write(mv("full"), b"y" * VALUE_BYTES_MAX, context=entry.cover)

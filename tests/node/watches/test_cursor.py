@@ -10,9 +10,9 @@ from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
-from kvgossip.model.gc.horizon import FIRST, Frontier
+from kvgossip.model.gc.horizon import FIRST, GcHorizon
 from kvgossip.model.ids import Key, ReplicaId
-from kvgossip.model.tokens.watch_token import Seen, decode_token, encode_token
+from kvgossip.model.tokens.watch_token import WatchToken, decode_token, encode_token
 from kvgossip.node.watches import cursor as watching
 from kvgossip.node.watches import recent_changes as recent
 from kvgossip.node.watches.cursor import Step, Target, Watch
@@ -309,7 +309,7 @@ def test_a_client_with_too_much_to_show_is_told_when_the_node_has_caught_up(monk
     client = Client(hand)
     client.read()
     frontiers = hand.replica._machines.frontiers
-    frontiers.hear(Frontier(5, unseen))
+    frontiers.hear(GcHorizon(5, unseen))
     frontiers.handle_verdict()
     for number in range(20):
         hand.write(kv(f"{number:02}"), b"1")
@@ -345,7 +345,7 @@ def test_after_a_restart_a_client_goes_on():
 
 def test_a_token_survives_its_way():
     clock = NodeClock({ReplicaId(7): ((1, 4), (9, 9)), ReplicaId(8): ((1 << 60, 5 + (1 << 60)),)})
-    seen = Seen(5, clock, 1_700_000_000_000, 3, Key(b"\1a"), clock.with_dots([Dot(ReplicaId(9), 1)]))
+    seen = WatchToken(5, clock, 1_700_000_000_000, 3, Key(b"\1a"), clock.with_dots([Dot(ReplicaId(9), 1)]))
     assert decode_token(SECRET, encode_token(SECRET, seen, FIRST), lambda name: None) == seen
 
 
@@ -500,7 +500,7 @@ def test_a_value_that_another_node_has_forgotten_first_is_told():
     entry = one.replica.get(kv("a"))
     for hand in hands:
         hand.ms += 90_000  # without a timer: this node has not looked
-    data = encode_entry(entry.husked(one.now.wall_ms))
+    data = encode_entry(entry.after_expiry(one.now.wall_ms))
     one.receive(other, m.RumorPush(1, (m.Carried(kv("a"), data),), ()))
     one.commit()
     again = Client(one, token=client.token)
@@ -511,8 +511,8 @@ def test_a_value_that_another_node_has_forgotten_first_is_told():
 
 def test_a_token_claims_nothing_of_a_later_frontier():
     shown, later = NodeClock({ReplicaId(1): ((1, 5),)}), NodeClock({ReplicaId(1): ((1, 9),)})
-    frontier = Frontier(2, later)
+    frontier = GcHorizon(2, later)
     for needed in (None, later):
-        token = encode_token(SECRET, Seen(1, shown, 0, needed=needed), frontier)
+        token = encode_token(SECRET, WatchToken(1, shown, 0, needed=needed), frontier)
         seen = decode_token(SECRET, token, {frontier.name: later}.get)
         assert (seen.clock, seen.needed) == (shown, needed)

@@ -11,7 +11,7 @@ from kvgossip.model.causality.node_clock import NodeClock
 from kvgossip.model.gc.horizon import FIRST
 from kvgossip.model.ids import Key, ReplicaId
 from kvgossip.model.tokens.checkpoints import CHECKPOINTS_MAX, Checkpoints
-from kvgossip.model.tokens.watch_token import Seen, decode_token, encode_token
+from kvgossip.model.tokens.watch_token import WatchToken, decode_token, encode_token
 from kvgossip.node.gc.coordinator import NEW_RUNS_MAX
 from tests.node.manual_replica import SECRET, Hand, kv, with_tuning
 from tests.node.watches.test_cursor import Client
@@ -24,7 +24,7 @@ def writers(count: int, seed: int = 0) -> NodeClock:
     return NodeClock().with_dots(Dot(ReplicaId(rng.getrandbits(64)), 1) for _ in range(count))
 
 
-def read(token: str, checkpoints: Checkpoints, present: NodeClock | None = None) -> Seen | None:
+def read(token: str, checkpoints: Checkpoints, present: NodeClock | None = None) -> WatchToken | None:
     return decode_token(SECRET, token, lambda name: checkpoints.find(name, present or NodeClock()))
 
 
@@ -32,14 +32,14 @@ def read(token: str, checkpoints: Checkpoints, present: NodeClock | None = None)
 def test_a_token_is_short_and_exact_for_any_number_of_writers() -> None:
     checkpoints, tokens = Checkpoints(), {}
     for count in range(0, 2_000, 40):
-        seen = Seen(1, writers(count), 5, after=Key(b"k" * KEY_BYTES_MAX), needed=writers(count + 3))
+        seen = WatchToken(1, writers(count), 5, after=Key(b"k" * KEY_BYTES_MAX), needed=writers(count + 3))
         tokens[encode_token(SECRET, seen, FIRST, checkpoints)] = seen
     assert max(map(len, tokens)) < CHARS_MAX
     assert all(read(token, checkpoints) == seen for token, seen in tokens.items())
 
 
 def test_another_node_knows_a_checkpoint_only_if_it_holds_the_same_writes() -> None:
-    seen = Seen(1, writers(600), 0)
+    seen = WatchToken(1, writers(600), 0)
     token = encode_token(SECRET, seen, FIRST, Checkpoints())
     assert read(token, Checkpoints(), writers(600)) == seen
     assert read(token, Checkpoints(), writers(601)) is None
@@ -48,19 +48,21 @@ def test_another_node_knows_a_checkpoint_only_if_it_holds_the_same_writes() -> N
 def test_a_token_claims_nothing_of_a_later_checkpoint() -> None:
     checkpoints = Checkpoints()
     for count in (700, 600):
-        seen = Seen(1, writers(count), 0)
+        seen = WatchToken(1, writers(count), 0)
         assert read(encode_token(SECRET, seen, FIRST, checkpoints), checkpoints) == seen
 
 
 def test_a_token_that_no_checkpoint_can_shorten_restarts_its_watch() -> None:
     checkpoints = Checkpoints()
-    token = encode_token(SECRET, replace(Seen(1, writers(5), 0), needed=writers(600)), FIRST, checkpoints)
+    token = encode_token(
+        SECRET, replace(WatchToken(1, writers(5), 0), needed=writers(600)), FIRST, checkpoints
+    )
     assert len(token) < 100
     assert read(token, checkpoints) is None
 
 
 def test_few_checkpoints_are_kept_and_those_in_use_stay() -> None:
-    checkpoints, seen = Checkpoints(), Seen(1, writers(200), 0)
+    checkpoints, seen = Checkpoints(), WatchToken(1, writers(200), 0)
     token = encode_token(SECRET, seen, FIRST, checkpoints)
     for seed in range(1, 2 * CHECKPOINTS_MAX):
         checkpoints.take(writers(1, seed))

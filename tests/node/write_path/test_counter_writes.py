@@ -5,25 +5,25 @@ import pytest
 from kvgossip.config import TYPES_SINCE
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
-from kvgossip.model.crdt.counter import NUMBER_MAX, CountedEntry
+from kvgossip.model.crdt.counter import NUMBER_MAX, CounterEntry
 from kvgossip.model.crdt.counter_shards import Part
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.mutations import Moment, element_replaced
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.encoding.registers import removed_element
 from kvgossip.model.idempotency_record import receipt_key
-from kvgossip.model.ids import Kind, ReplicaId, make_element, make_whole
+from kvgossip.model.ids import Kind, ReplicaId, make_collection_key, make_element
 from kvgossip.node.interface.results import Outcomes, Refusal, Refused, Unneeded, Written
 from kvgossip.node.write_path import collection_expiry as ends
 from kvgossip.node.write_path import counter_writes as numbers
 from kvgossip.node.write_path.operations import Add, Condition, Drop, Touch, Write
-from kvgossip.node.write_path.scan_hints import Lookout
+from kvgossip.node.write_path.scan_hints import ScanHints
 from kvgossip.wire import messages as m
 from tests.node.manual_replica import Hand, kv, mv, roots, run
 
 VISITS = kv("visits")
-SET = make_whole(Kind.SET, b"admins")
+SET = make_collection_key(Kind.SET, b"admins")
 ADA, BOB = make_element(SET, b"ada"), make_element(SET, b"bob")
 
 
@@ -191,15 +191,15 @@ def test_an_old_member_holds_up_the_new_writes_alone():
 def test_a_plain_key_stays_plain():
     node = Hand()
     node.write(VISITS, b"5")
-    assert isinstance(node.replica.get(VISITS), KvEntry)
+    assert isinstance(node.replica.get(VISITS), LwwRegister)
     do(node, Add(VISITS, 0))
-    assert isinstance(node.replica.get(VISITS), CountedEntry)
+    assert isinstance(node.replica.get(VISITS), CounterEntry)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [Kind.SET, Kind.MAP])
 def test_nothing_is_left_of_a_set_that_has_ended(kind):
-    whole = make_whole(kind, b"s")
+    whole = make_collection_key(kind, b"s")
     hands = [Hand("n1", seeds=["n2"]), Hand("n2", seeds=["n1"])]
     run(hands, 3_000)
     one, two = hands
@@ -258,7 +258,7 @@ def test_a_rumor_does_not_go_on_with_a_part_that_was_forgotten():
 
 
 def carried(part):
-    return m.Carried(VISITS, encode_entry(CountedEntry(None, (part,), None)))
+    return m.Carried(VISITS, encode_entry(CounterEntry(None, (part,), None)))
 
 
 def test_the_range_applies_to_the_number_and_not_to_all_that_was_ever_added():
@@ -283,7 +283,7 @@ def test_removing_the_members_of_a_set_with_an_end_reads_each_row_a_few_times(mo
     node, looks = Hand(), []
     members = [make_element(SET, b"%04d" % number) for number in range(500)]
     do_all(node, [*(Write(member, Value(b"")) for member in members), Touch(SET, node.now.wall_ms + 9_000)])
-    node.replica._staging.lookout = Lookout()
+    node.replica._staging.lookout = ScanHints()
     look = ends._look
     monkeypatch.setattr(ends, "_look", lambda *arguments: looks.append(1) or look(*arguments))
     do_all(node, [Write(members[number * step % 500], None) for number in range(500)])
@@ -307,7 +307,7 @@ def test_a_staged_member_keeps_the_end_wherever_it_sorts():
     node = Hand()
     do_all(node, [Write(BOB, Value(b"")), Touch(SET, node.now.wall_ms + 9_000)])
     node.replica.write([Write(ADA, Value(b""))], node.now)
-    node.replica._staging.lookout = Lookout()
+    node.replica._staging.lookout = ScanHints()
     do_all(node, [Write(BOB, None)])
     assert node.replica.get(SET).end.at_ms
 

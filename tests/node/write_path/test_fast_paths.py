@@ -8,12 +8,12 @@ import pytest
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import STAMP_MAX, Stamp, stamp_at
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import ReplicaId
 from kvgossip.node.write_path import register_writes as local_writes
-from kvgossip.node.write_path.group_commit import Staging
+from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.node.write_path.operations import Add, Change, Touch, Write
 from kvgossip.wire import messages as m
 from tests.node.manual_replica import Hand, kv
@@ -41,7 +41,7 @@ def some_entry(rng: Random, hand: Hand) -> m.Carried:
     wall_ms = hand.now.wall_ms
     writer = hand.replica.writer if rng.random() < 0.03 else ReplicaId(rng.choice((7, 8)))
     stamp = Stamp(STAMP_MAX) if rng.random() < 0.02 else stamp_at(wall_ms + rng.choice(STAMP_OFFSETS_MS))
-    entry = KvEntry(Dot(writer, rng.randint(1, 100)), stamp, some_value(rng, wall_ms))
+    entry = LwwRegister(Dot(writer, rng.randint(1, 100)), stamp, some_value(rng, wall_ms))
     return m.Carried(rng.choice(KEYS), encode_entry(entry))
 
 
@@ -72,7 +72,7 @@ def history(seed: int) -> list[object]:
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize(
-    ("owner", "name"), [(Staging, "stage_value"), (local_writes, "_stage_plain")], ids=["merge", "write"]
+    ("owner", "name"), [(GroupCommit, "stage_value"), (local_writes, "_stage_plain")], ids=["merge", "write"]
 )
 def test_a_short_way_gives_the_same_rows_clock_and_answers(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str, seed: int

@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.errors import CommitRefusedError, CorruptRowError, EncodingError, OutcomeUnknownError
-from kvgossip.model.crdt.lww_register import KvEntry
+from kvgossip.model.crdt.lww_register import LwwRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.ids import Key
 from kvgossip.node.interface.effects import Commit, Done
@@ -99,7 +99,7 @@ def test_a_row_that_cannot_be_read_fails_its_own_write_and_read_alone() -> None:
         hand.write(kv(name), b"1")
     found = hand.replica.read_many([kv("good"), kv("bad"), kv("none"), kv("garbled")])
     assert isinstance(found[0], tuple)
-    assert isinstance(found[0][0], KvEntry)
+    assert isinstance(found[0][0], LwwRegister)
     assert [type(row) for row in found[1:]] == [CorruptRowError, type(None), EncodingError]
     ticket = begin(hand, *(Write(kv(name), Value(b"2")) for name in ("good", "bad", "new", "garbled")))
     hand.commit()

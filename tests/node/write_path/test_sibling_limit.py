@@ -1,7 +1,7 @@
 """A write is refused if it makes too many siblings or too large an entry, and never if it makes fewer."""
 
 from kvgossip.config import VALUE_BYTES_MAX
-from kvgossip.model.crdt.mv_register import MvEntry
+from kvgossip.model.crdt.mv_register import MvRegister
 from kvgossip.model.crdt.value import Value
 from kvgossip.node.interface.results import Refusal, Refused
 from kvgossip.node.write_path.operations import Write
@@ -20,7 +20,7 @@ def test_the_sibling_limit_refuses_and_tells_nothing_that_was_not_shown() -> Non
     assert refused.context is None
     assert len(hand.bodies(mv("a"))) == 64
     held = hand.replica.get(mv("a"))
-    assert isinstance(held, MvEntry)
+    assert isinstance(held, MvRegister)
     hand.write(mv("a"), b"resolved", context=held.cover)
     assert hand.bodies(mv("a")) == [b"resolved"]
 
@@ -44,7 +44,7 @@ def test_deletes_that_are_repeated_take_no_room() -> None:
         hand.write(mv("a"), None, context=seen)
     hand.write(mv("a"), b"2")
     held = hand.replica.get(mv("a"))
-    assert isinstance(held, MvEntry)
+    assert isinstance(held, MvRegister)
     assert len(held.siblings) == 1
 
 
@@ -54,7 +54,7 @@ def test_a_write_that_leaves_fewer_siblings_than_there_were_is_never_refused() -
         one.write(mv("a"), b"one %d" % i)
         two.write(mv("a"), b"two %d" % i)
     shown = one.replica.get(mv("a"))
-    assert isinstance(shown, MvEntry)
+    assert isinstance(shown, MvRegister)
     run([one, two], 3_000)
     assert len(one.bodies(mv("a"))) == 128
     one.write(mv("a"), b"resolved", context=shown.cover)
@@ -71,6 +71,6 @@ def test_the_entry_limit_refuses_what_adds_to_the_entry() -> None:
     assert isinstance(refused, Refused)
     assert refused.reason is Refusal.ENTRY_TOO_LARGE
     held = hand.replica.get(mv("a"))
-    assert isinstance(held, MvEntry)
+    assert isinstance(held, MvRegister)
     hand.write(mv("a"), b"small", context=held.cover)
     assert hand.bodies(mv("a")) == [b"small"]

@@ -8,9 +8,9 @@ import pytest
 from kvgossip.errors import OutcomeUnknownError
 from kvgossip.model.causality.dot import START_WALL_MS_MAX, Dot, begins_start
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.ids import Generation, ReplicaId, StartNumber
-from kvgossip.model.member import Standing
+from kvgossip.model.member import MemberClaim
 from kvgossip.node.interface.identity import Identity
 from kvgossip.node.write_path.writer_id import META_WRITER, RANGES_MAX, Writer
 from kvgossip.store.memory import MemoryStore
@@ -272,7 +272,7 @@ def test_an_entry_that_has_seen_later_dots_of_this_node_is_taken_and_shows_a_cop
     one, two = Hand("n1"), Hand("n2")
     one.meet(two)
     before = two.replica.writer
-    one.write(mv("m"), b"of one", context=Cover.up_to([Dot(before, 9)]))
+    one.write(mv("m"), b"of one", context=VersionVector.up_to([Dot(before, 9)]))
     data = one.store.get(mv("m"))
     assert data is not None
     two.receive(one, m.RumorPush(1, (m.Carried(mv("m"), data),), ()))
@@ -294,7 +294,7 @@ def test_a_node_on_an_emptied_directory_does_not_talk_to_itself() -> None:
     anew.commit()
     anew.meet(three)
     old_self = two.replica._me.record()
-    record = m.Record(old_self, Standing(old_self.generation))
+    record = m.Record(old_self, MemberClaim(old_self.generation))
     anew.receive(three, m.MemberAck2((record,), ()))
     assert all(send.to != anew.address for send in anew.sends)
     run([one, anew, three], 15_000)

@@ -14,16 +14,16 @@ from hypothesis import strategies as st
 
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import stamp_at
-from kvgossip.model.causality.version_vector import Cover
+from kvgossip.model.causality.version_vector import VersionVector
 from kvgossip.model.crdt.entry import Entry
-from kvgossip.model.crdt.lww_register import KvEntry
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.crdt.lww_register import LwwRegister
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import encode_entry
 from kvgossip.model.ids import Key, Kind
 from kvgossip.protocol.anti_entropy import responder as exchange_answers
 from kvgossip.protocol.anti_entropy.initiator import Phase
-from kvgossip.protocol.anti_entropy.merkle_diff import Findings
+from kvgossip.protocol.anti_entropy.merkle_diff import MerkleDiff
 from kvgossip.wire import codec
 from kvgossip.wire import messages as m
 from tests.hypothesis_inputs import examples
@@ -45,12 +45,14 @@ def write(side: Side, key: Key, *, ms: int, written: Written) -> None:
     held, stamp, value = side.entry(key), stamp_at(ms), Value(b"%d" % ms)
     entry: Entry
     if key[0] == Kind.KV:
-        assert held is None or isinstance(held, KvEntry)
-        entry = KvEntry(dot, stamp if held is None else max(stamp, stamp_at(held.stamp // 65_536 + 1)), value)
+        assert held is None or isinstance(held, LwwRegister)
+        entry = LwwRegister(
+            dot, stamp if held is None else max(stamp, stamp_at(held.stamp // 65_536 + 1)), value
+        )
     else:
-        assert held is None or isinstance(held, MvEntry)
-        seen = Cover() if held is None else held.cover
-        entry = MvEntry(seen.join(Cover.up_to([dot])), (Sibling(dot, stamp, value),))
+        assert held is None or isinstance(held, MvRegister)
+        seen = VersionVector() if held is None else held.cover
+        entry = MvRegister(seen.join(VersionVector.up_to([dot])), (Sibling(dot, stamp, value),))
     side.hold({key: entry})
     written[dot] = (key, encode_entry(entry))
 
@@ -185,7 +187,7 @@ def without_looking(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_giving_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Findings, "_give_tied", lambda self, answer, held: None)
+    monkeypatch.setattr(MerkleDiff, "_give_tied", lambda self, answer, held: None)
 
 
 @pytest.mark.parametrize(("fault", "asks_later"), [(without_looking, True), (without_giving_back, False)])

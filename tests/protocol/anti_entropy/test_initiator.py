@@ -9,8 +9,8 @@ from kvgossip.config import CLOCK_RANGES_MAX, FRAME_BYTES_MAX
 from kvgossip.model.causality.dot import Dot
 from kvgossip.model.causality.hlc import Stamp
 from kvgossip.model.causality.node_clock import NodeClock
-from kvgossip.model.causality.version_vector import Cover
-from kvgossip.model.crdt.mv_register import MvEntry, Sibling
+from kvgossip.model.causality.version_vector import VersionVector
+from kvgossip.model.crdt.mv_register import MvRegister, Sibling
 from kvgossip.model.crdt.value import Value
 from kvgossip.model.encoding.entries import decode_entry
 from kvgossip.model.ids import Key, ReplicaId
@@ -49,7 +49,7 @@ def diverged(seed: int, *, keys: int = 60, hash_count: int = 0) -> tuple[Side, S
         side = rng.choice((a, b))
         dot = Dot(side.replica, side.clock.greatest(side.replica) + 1)
         sibling = Sibling(dot, Stamp(dot.counter), Value(b"s"))
-        side.hold({mv(f"m{rng.randrange(2)}"): MvEntry(Cover.up_to([dot]), (sibling,))})
+        side.hold({mv(f"m{rng.randrange(2)}"): MvRegister(VersionVector.up_to([dot]), (sibling,))})
     return a, b
 
 
@@ -303,8 +303,8 @@ def test_a_row_that_is_forgotten_before_it_is_fetched_is_given_what_came_after_i
     a.put_many(f"k{i}" for i in range(2_000))  # so many that the asked side lists its rows
     exchange_once(a, b)
     old, new = Dot(a.replica, 1_000), Dot(a.replica, 1_001)
-    tombstone = MvEntry(Cover.up_to((old,)), (Sibling(old, Stamp(1), None),))
-    later = MvEntry(Cover.up_to((new,)), (Sibling(new, Stamp(2), Value(b"later")),))
+    tombstone = MvRegister(VersionVector.up_to((old,)), (Sibling(old, Stamp(1), None),))
+    later = MvRegister(VersionVector.up_to((new,)), (Sibling(new, Stamp(2), Value(b"later")),))
     a.hold({mv("a"): later})
     b.hold({mv("a"): tombstone})
 

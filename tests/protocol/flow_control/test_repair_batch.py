@@ -9,7 +9,7 @@ from kvgossip.model.ids import Address
 from kvgossip.protocol.anti_entropy.initiator import Phase
 from kvgossip.protocol.anti_entropy.request_window import LOCAL_REQUESTS, PeerLink, Window
 from kvgossip.protocol.flow_control.repair_batch import backlog_parts, exchange_parts
-from kvgossip.protocol.gossip.log_replay import MISSED_SEQUENCES, PUSHES_MAX, Missed
+from kvgossip.protocol.gossip.log_replay import MISSED_SEQUENCES, PUSHES_MAX, LogReplay
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire import messages as m
 from tests.protocol.stores import Side, Wire, assert_converged, kv
@@ -35,7 +35,7 @@ def test_parts_follow_the_batch_size(
 
 def test_a_large_backlog_goes_in_small_pushes_with_whole_batches_in_flight() -> None:
     outbox = Outbox()
-    missed = Missed(Address("a:1"), Tuning(), outbox, count(MISSED_SEQUENCES), takes_wait=False)
+    missed = LogReplay(Address("a:1"), Tuning(), outbox, count(MISSED_SEQUENCES), takes_wait=False)
     lacked = [m.Carried(kv(f"k{number}"), b"1") for number in range(3_000)]
     missed.begin(lacked, 0)
     arrived: list[m.Carried] = []

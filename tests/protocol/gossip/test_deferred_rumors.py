@@ -3,7 +3,7 @@
 import pytest
 
 from kvgossip.model.ids import Address
-from kvgossip.protocol.gossip.deferred_rumors import HeldNews
+from kvgossip.protocol.gossip.deferred_rumors import DeferredRumors
 from kvgossip.wire.messages import NOT_ALL, LogNote
 from tests.protocol.stores import with_tuning
 
@@ -17,7 +17,7 @@ class Hand:
 
     def __init__(self, **changes: int) -> None:
         self.passed: list[tuple[Address, str]] = []
-        self.held: HeldNews[str] = HeldNews(
+        self.held: DeferredRumors[str] = DeferredRumors(
             with_tuning(**changes), lambda sender, news, _: self.passed.append((sender, "".join(news)))
         )
         self.held.members = MEMBERS

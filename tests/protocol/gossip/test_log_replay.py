@@ -11,7 +11,7 @@ from kvgossip.protocol.gossip.log_replay import (
     MISSED_SEQUENCES,
     PUSHES_MAX,
     TRIES_MAX,
-    Missed,
+    LogReplay,
 )
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import MISSED_NOTE, Carried, RumorAnswer, RumorPush
@@ -28,7 +28,7 @@ class Hand:
     def __init__(self, *, takes_wait: bool = False, **changes: int) -> None:
         tuning = with_tuning(hot_after_exchange_max=3, rumors_hot_max=20, **changes)
         self.outbox = Outbox()
-        self.missed = Missed(
+        self.missed = LogReplay(
             Address("a:1"),
             tuning,
             self.outbox,

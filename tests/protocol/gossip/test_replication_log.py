@@ -13,7 +13,7 @@ from kvgossip.protocol.gossip.replication_log import (
     LOG_SEQUENCES,
     WAIT_ROUND_TRIPS,
     LogPeer,
-    WriteLog,
+    ReplicationLog,
 )
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.wire.messages import NOT_ALL, Carried, LogNote, RumorAnswer, RumorPush
@@ -30,7 +30,7 @@ class Hand:
 
     def __init__(self, *peers: LogPeer, start: int = 0, **changes: int) -> None:
         self.outbox = Outbox()
-        self.log = WriteLog(with_tuning(**changes), self.outbox, StartNumber(start))
+        self.log = ReplicationLog(with_tuning(**changes), self.outbox, StartNumber(start))
         self.set_peers(*peers)
 
     def set_peers(self, *peers: LogPeer, down: tuple[LogPeer, ...] = (), now_ms: int = 0) -> Sent:

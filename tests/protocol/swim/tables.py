@@ -6,7 +6,7 @@ from random import Random
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.model.member import Member, MemberRow, MemberState, Standing
+from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.member_table import MemberChange
 from kvgossip.protocol.swim.membership import MemberMessage, Membership
@@ -32,12 +32,12 @@ def member(
     )
 
 
-def standing(state: MemberState = ALIVE, *, incarnation: int = 0, generation: int = 1) -> Standing:
-    return Standing(Generation(generation), incarnation, state)
+def standing(state: MemberState = ALIVE, *, incarnation: int = 0, generation: int = 1) -> MemberClaim:
+    return MemberClaim(Generation(generation), incarnation, state)
 
 
 def record(told: Member, state: MemberState = ALIVE, *, incarnation: int = 0) -> m.Record:
-    return m.Record(told, Standing(told.generation, incarnation, state))
+    return m.Record(told, MemberClaim(told.generation, incarnation, state))
 
 
 def claim(
@@ -53,7 +53,7 @@ def news(*told: m.Record | m.Claim) -> m.MemberNews:
 
 
 def rows(members: Iterable[Member]) -> list[MemberRow]:
-    return [MemberRow(known, Standing(known.generation), 0) for known in members]
+    return [MemberRow(known, MemberClaim(known.generation), 0) for known in members]
 
 
 class Hand:

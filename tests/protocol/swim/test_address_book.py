@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.model.ids import Address, Generation, ReplicaId, StartNumber
 from kvgossip.protocol.outbox import Outbox
-from kvgossip.protocol.swim.address_book import REPLICAS_MAX, TWINS_TOLD_MAX, Acquaintances, shows_copy
+from kvgossip.protocol.swim.address_book import REPLICAS_MAX, TWINS_TOLD_MAX, AddressBook, shows_copy
 from kvgossip.wire.messages import NO_START, Hello, Known
 
 
@@ -22,7 +22,7 @@ class Hand:
         self.me = me
         self.seen: dict[ReplicaId, int] = {}
         self.outbox = Outbox()
-        self.acquaintances = Acquaintances(self.outbox, lambda replica: self.seen.get(replica, 0))
+        self.acquaintances = AddressBook(self.outbox, lambda replica: self.seen.get(replica, 0))
         self.heard: list[Hello] = []
 
     def receive(self, sender: Address, hello: Hello) -> bool:

@@ -4,7 +4,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, ReplicaId
-from kvgossip.model.member import MemberState, Standing
+from kvgossip.model.member import MemberClaim, MemberState
 from kvgossip.protocol.swim.failure_detector import FIRST_PROBES, LARGE_CLUSTER, PATIENCE_MS, RELAYED_MAX
 from kvgossip.wire import messages as m
 from tests.protocol.swim.tables import SUSPECT, Hand, acquainted, claim, member, run
@@ -287,7 +287,7 @@ def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_time
 ) -> None:
     hand = Hand(1)
     for number in range(2, count + 1):
-        hand.table.take_record(m.Record(member(number), Standing(member(number).generation)), 0)
+        hand.table.take_record(m.Record(member(number), MemberClaim(member(number).generation)), 0)
         if was_heard:
             hand.membership.handle_heard(ReplicaId(number), 0)
     probed = []
@@ -303,7 +303,7 @@ def test_in_a_large_cluster_a_member_that_was_never_heard_is_probed_several_time
 def test_a_node_excuses_the_probes_of_one_newcomer_a_minute() -> None:
     hand = Hand(1)
     for number in range(2, 200):
-        hand.table.take_record(m.Record(member(number), Standing(member(number).generation)), 0)
+        hand.table.take_record(m.Record(member(number), MemberClaim(member(number).generation)), 0)
     first_ms: dict[ReplicaId, int] = {}
     repeated_ms = []
     for now_ms in range(0, 2 * PATIENCE_MS, 50):

@@ -12,7 +12,7 @@ import pytest
 
 from kvgossip.errors import EncodingError
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.model.member import INCARNATION_MAX, MemberState, Standing
+from kvgossip.model.member import INCARNATION_MAX, MemberClaim, MemberState
 from kvgossip.protocol.swim import member_table
 from kvgossip.protocol.swim.dissemination import NEWS_MEMBERS_MAX
 from kvgossip.protocol.swim.member_table import MEMBERS_MAX
@@ -59,7 +59,7 @@ class Lair:
 
 
 def claim(node: MemberNode, state: MemberState, *, incarnation: int = 0, generation: int = 1) -> m.MemberNews:
-    standing = Standing(Generation(generation), incarnation, state)
+    standing = MemberClaim(Generation(generation), incarnation, state)
     return m.MemberNews((), (m.Claim(node.replica, standing, ReplicaId(0)),))
 
 
@@ -134,7 +134,7 @@ def test_a_later_generation_of_a_live_node_is_told_to_it_as_a_copy() -> None:
     """It takes another replica id then, which is the answer to a copy of its directory, too."""
     lair = Lair()
     me = replace(lair.victim.me, generation=Generation(9))
-    record = m.Record(me, Standing(me.generation))
+    record = m.Record(me, MemberClaim(me.generation))
     absent_ms = lair.absent_ms(lambda: lair.tell_all(m.MemberNews((record,), ())), 10_000)
     assert lair.victim.membership.table.found_copy
     assert absent_ms == 0, "its address is the same, and it answers there"
@@ -156,7 +156,7 @@ def test_a_record_with_another_address_makes_nobody_send_much_there() -> None:
             name=f"ghost-{number}",
             peer=THIRD_PARTY,
         )
-        ghosts.append(m.Record(ghost, Standing(ghost.generation)))
+        ghosts.append(m.Record(ghost, MemberClaim(ghost.generation)))
     lair.tell_all(m.MemberNews(tuple(ghosts), ()))
     lair.cluster.run(60_000)
     sent = lair.cluster.sent_to[THIRD_PARTY] / 60 / len(lair.honest)
@@ -177,7 +177,7 @@ def ghosts(lair: Lair, first: int, count: int) -> m.MemberNews:
         ghost = replace(
             lair.liar.me, replica=ReplicaId(10_000 + number), name=f"ghost-{number}", peer=address
         )
-        told.append(m.Record(ghost, Standing(ghost.generation)))
+        told.append(m.Record(ghost, MemberClaim(ghost.generation)))
     return m.MemberNews(tuple(told), ())
 
 
@@ -226,7 +226,7 @@ def test_a_hundred_thousand_invented_members_cost_one_node_a_bounded_amount_of_m
 def test_a_forged_record_of_a_live_node_that_moves_it_elsewhere_is_corrected() -> None:
     lair = Lair()
     moved = replace(lair.victim.me, version=lair.victim.me.version + 5, peer=THIRD_PARTY)
-    record = m.Record(moved, Standing(moved.generation))
+    record = m.Record(moved, MemberClaim(moved.generation))
     assert lair.absent_ms(lambda: lair.tell_all(m.MemberNews((record,), ()))) == 0
     for node in lair.honest:
         if node is not lair.victim:

@@ -7,7 +7,7 @@ import pytest
 
 from kvgossip.config import Tuning
 from kvgossip.model.ids import Address, Generation, ReplicaId
-from kvgossip.model.member import Member, MemberRow, MemberState, Standing
+from kvgossip.model.member import Member, MemberClaim, MemberRow, MemberState
 from kvgossip.protocol.outbox import Outbox
 from kvgossip.protocol.swim.membership import Membership
 from kvgossip.wire import messages as m
@@ -24,7 +24,7 @@ class Prober:
 
     def __init__(self, *members: Member, me: int = 0) -> None:
         self.outbox = Outbox()
-        rows = [MemberRow(member, Standing(member.generation), 0) for member in members]
+        rows = [MemberRow(member, MemberClaim(member.generation), 0) for member in members]
         self.membership = Membership(
             members[me], rows, tuning=Tuning(), rng=Random(7), outbox=self.outbox, now_ms=0
         )

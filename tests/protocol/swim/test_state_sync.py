@@ -20,8 +20,8 @@ from kvgossip.model.member import (
     ZONE_CHARS_MAX,
     Load,
     Member,
+    MemberClaim,
     MemberState,
-    Standing,
 )
 from kvgossip.protocol.swim.dissemination import CLAIM_BYTES, record_bytes
 from kvgossip.protocol.swim.state_sync import ASKED_MAX, DIGEST_BYTES
@@ -45,7 +45,7 @@ from tests.protocol.swim.tables import (
 BYTES_MAX = Tuning().member_message_bytes_max
 
 
-def digest(number: int, *, version: int = 1, told: Standing | None = None) -> m.MemberDigest:
+def digest(number: int, *, version: int = 1, told: MemberClaim | None = None) -> m.MemberDigest:
     return m.MemberDigest(ReplicaId(number), version, told or standing())
 
 
@@ -83,7 +83,7 @@ def test_no_message_exceeds_its_bound_with_2000_members_with_the_longest_records
 
 
 def test_what_the_bounds_are_computed_from_is_never_too_little() -> None:
-    told = Standing(Generation((1 << 32) - 1), INCARNATION_MAX, MemberState.FORGOTTEN)
+    told = MemberClaim(Generation((1 << 32) - 1), INCARNATION_MAX, MemberState.FORGOTTEN)
     last = ReplicaId((1 << 64) - 1)
     empty = len(codec.encode(m.MemberNews((), ())))
     assert len(codec.encode(m.MemberNews((), (m.Claim(last, told, last),)))) - empty <= CLAIM_BYTES

@@ -13,7 +13,7 @@ from kvgossip.client.views import MapItems, MapValues
 from kvgossip.model.aggregate import Estimate
 from kvgossip.model.history.record import Source
 from kvgossip.model.ids import Kind
-from kvgossip.model.member import Load, Member, MemberState, Standing
+from kvgossip.model.member import Load, Member, MemberClaim, MemberState
 from kvgossip.node.interface.effects import MemberEvent
 from kvgossip.runtime.memory_limit import MemorySizes
 from kvgossip.runtime.telemetry.log import Level, Log
@@ -40,7 +40,7 @@ INTERNAL_CLASSES = {
     "internal MapValues": MapValues,
     "internal MemberEvent": MemberEvent,
     "internal Member": Member,
-    "internal Standing": Standing,
+    "internal Standing": MemberClaim,
     "internal Load": Load,
     "internal MemberState": MemberState,
     "internal Log": Log,

@@ -6,7 +6,7 @@ import pytest
 
 from kvgossip.model.ids import Address
 from kvgossip.runtime.addresses import address_discovery as whereabouts
-from kvgossip.runtime.addresses.address_discovery import CONFIRMED_MAX, Whereabouts
+from kvgossip.runtime.addresses.address_discovery import CONFIRMED_MAX, AddressDiscovery
 from kvgossip.runtime.addresses.endpoint import Endpoint
 from kvgossip.runtime.addresses.interfaces import IpAddress
 from kvgossip.runtime.event_loop import run
@@ -33,7 +33,7 @@ def advertised(
     async def ask(peer: Endpoint, name: str) -> list[str] | None:
         return left.pop(0)
 
-    found = Whereabouts(host, ask, lambda to, reason: moves.append(to))
+    found = AddressDiscovery(host, ask, lambda to, reason: moves.append(to))
 
     async def meet_all() -> None:
         for number in range(len(answers)):
@@ -74,7 +74,7 @@ def test_an_address_that_the_machine_has_lost_gives_way_to_the_one_it_has() -> N
 
 def test_where_a_member_has_found_the_node_it_stays_whatever_others_look_up() -> None:
     moves = []
-    found = Whereabouts("box", lambda peer, name: ask(), lambda to, reason: moves.append(to))
+    found = AddressDiscovery("box", lambda peer, name: ask(), lambda to, reason: moves.append(to))
 
     async def ask() -> list[str]:
         assert found.settle()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvgossip.model.permissions import Act, Right
+from kvgossip.model.permissions import Act, Permission
 from kvgossip.security.auth import accounts_file
 from kvgossip.security.auth.accounts_file import (
     AccountsError,
@@ -38,9 +38,9 @@ def test_a_file_is_read_as_people_write_it() -> None:
     found = parse_accounts(TEXT, PATH)
     assert list(found) == ["ada", "Zoë Q.", "nobody"]
     assert found["ada"].passwords == (HASH,)
-    assert list(found["ada"].rights) == [Right(Act.READ, "a # b"), Right(Act.WRITE, "app/")]
+    assert list(found["ada"].rights) == [Permission(Act.READ, "a # b"), Permission(Act.WRITE, "app/")]
     assert len(found["Zoë Q."].tokens) == 2
-    assert list(found["Zoë Q."].rights) == [Right(Act.OPERATE), Right(Act.READ)]
+    assert list(found["Zoë Q."].rights) == [Permission(Act.OPERATE), Permission(Act.READ)]
     assert not found["nobody"].proofs
 
 
@@ -51,7 +51,7 @@ def test_line_ends_tabs_and_a_mark_mean_nothing(tmp_path: Path, change: object) 
     path = tmp_path / "accounts"
     assert callable(change)
     path.write_bytes(b"\xef\xbb\xbf" + change("account ada\n  read app/\n").encode())
-    assert list(read_accounts(path)["ada"].rights) == [Right(Act.READ, "app/")]
+    assert list(read_accounts(path)["ada"].rights) == [Permission(Act.READ, "app/")]
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_the_number_of_accounts_is_bounded(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.parametrize("prefix", ["", "app/", "a b", " a", "a #b", "#b", '"a"', 'a "b" #c', "ä\n"])
 def test_every_right_can_be_written_and_read_again(prefix: str) -> None:
-    right = Right(Act.READ, prefix)
+    right = Permission(Act.READ, prefix)
     text = f"account ada\n  {line_of(right)}\n"
     assert list(parse_accounts(text, PATH)["ada"].rights) == [right]
     assert parse_right(line_of(right)) == right

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from kvgossip.model.permissions import Act, Right
+from kvgossip.model.permissions import Act, Permission
 from kvgossip.security.auth import password_verifier as guesses
 from kvgossip.security.auth.accounts_file import AccountsError
-from kvgossip.security.auth.authenticator import Guard, Refusal, UnknownClientError
+from kvgossip.security.auth.authenticator import Authenticator, Refusal, UnknownClientError
 from kvgossip.security.auth.login_throttle import FREE_COUNT
 from kvgossip.security.auth.password_hash import PasswordHash
 from tests.security.accounts import basic, password, token, write_accounts
@@ -54,15 +54,15 @@ def path(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def guard(path: Path, watch: Watch) -> Guard:
-    return Guard(path, watch.report, clock=watch.clock, pause=watch.pause)
+def guard(path: Path, watch: Watch) -> Authenticator:
+    return Authenticator(path, watch.report, clock=watch.clock, pause=watch.pause)
 
 
 def run(steps: Callable[[], Coroutine[Any, Any, None]]) -> None:
     asyncio.run(steps())
 
 
-async def refused(guard: Guard, authorization: str | None, client: str = HERE) -> UnknownClientError:
+async def refused(guard: Authenticator, authorization: str | None, client: str = HERE) -> UnknownClientError:
     with pytest.raises(UnknownClientError) as caught:
         await guard.identify(authorization, client)
     return caught.value
@@ -78,11 +78,13 @@ async def refused(guard: Guard, authorization: str | None, client: str = HERE) -
         (basic("ada", "open sesame").replace("Basic", "BASIC ").rstrip("="), "ada"),
     ],
 )
-def test_an_account_is_known_by_its_password_or_its_token(guard: Guard, header: str, name: str) -> None:
+def test_an_account_is_known_by_its_password_or_its_token(
+    guard: Authenticator, header: str, name: str
+) -> None:
     assert asyncio.run(guard.identify(header, HERE)).name == name
 
 
-def test_a_password_is_checked_once(guard: Guard, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_password_is_checked_once(guard: Authenticator, monkeypatch: pytest.MonkeyPatch) -> None:
     header = basic("ada", "open sesame")
     assert guard.recognise(header, HERE) is None
 
@@ -98,7 +100,7 @@ def test_a_password_is_checked_once(guard: Guard, monkeypatch: pytest.MonkeyPatc
     assert guard.recognise(header, HERE) == asyncio.run(guard.identify(header, HERE))
 
 
-def test_a_token_is_recognised_at_once_and_only_under_its_own_name(guard: Guard) -> None:
+def test_a_token_is_recognised_at_once_and_only_under_its_own_name(guard: Authenticator) -> None:
     found = guard.recognise("Bearer secret-token", HERE)
     assert found is not None
     assert found.name == "ci"
@@ -120,7 +122,7 @@ def test_a_token_is_recognised_at_once_and_only_under_its_own_name(guard: Guard)
     ],
 )
 def test_a_broken_header_is_refused_with_its_fault_and_shown_to_nobody(
-    guard: Guard, header: str | None, said: str
+    guard: Authenticator, header: str | None, said: str
 ) -> None:
     async def steps() -> None:
         error = await refused(guard, header)
@@ -135,12 +137,12 @@ def test_a_broken_header_is_refused_with_its_fault_and_shown_to_nobody(
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
 def test_a_password_with_accents_fits_however_it_is_sent(path: Path, watch: Watch, encoding: str) -> None:
     write_accounts(path, zoë=[password("cafe\u0301 noir")])
-    guard = Guard(path, watch.report)
+    guard = Authenticator(path, watch.report)
     assert asyncio.run(guard.identify(basic("zoë", "café noir", encoding), HERE)).name == "zoë"
 
 
 def test_a_wrong_name_and_a_wrong_password_get_the_same_answer_after_the_same_work(
-    guard: Guard, monkeypatch: pytest.MonkeyPatch
+    guard: Authenticator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     checks: list[str] = []
     monkeypatch.setattr(PasswordHash, "is_of", lambda own, text: bool(checks.append(text)))
@@ -153,7 +155,7 @@ def test_a_wrong_name_and_a_wrong_password_get_the_same_answer_after_the_same_wo
     assert checks == ["ada-guess", "ci-guess", "eve-guess"]
 
 
-def test_the_password_of_another_account_opens_none(guard: Guard) -> None:
+def test_the_password_of_another_account_opens_none(guard: Authenticator) -> None:
     async def steps() -> None:
         await refused(guard, basic("ci", "open sesame"))
         await refused(guard, basic("eve", "open sesame"))
@@ -161,7 +163,7 @@ def test_the_password_of_another_account_opens_none(guard: Guard) -> None:
     run(steps)
 
 
-def test_guesses_wait_longer_and_longer_and_then_are_refused(guard: Guard, watch: Watch) -> None:
+def test_guesses_wait_longer_and_longer_and_then_are_refused(guard: Authenticator, watch: Watch) -> None:
     async def steps() -> None:
         waits: list[int | None] = []
         for number in range(20):
@@ -178,7 +180,9 @@ def test_guesses_wait_longer_and_longer_and_then_are_refused(guard: Guard, watch
     run(steps)
 
 
-def test_guesses_that_are_sent_together_are_slowed_down_like_others(guard: Guard, watch: Watch) -> None:
+def test_guesses_that_are_sent_together_are_slowed_down_like_others(
+    guard: Authenticator, watch: Watch
+) -> None:
     async def steps() -> None:
         headers = [basic("ada", f"guess {number}") for number in range(60)]
         answers = await asyncio.gather(*(refused(guard, header) for header in headers))
@@ -188,7 +192,7 @@ def test_guesses_that_are_sent_together_are_slowed_down_like_others(guard: Guard
     run(steps)
 
 
-def test_the_right_password_after_a_few_mistakes_gets_in_at_once(guard: Guard, watch: Watch) -> None:
+def test_the_right_password_after_a_few_mistakes_gets_in_at_once(guard: Authenticator, watch: Watch) -> None:
     async def steps() -> None:
         for number in range(FREE_COUNT - 1):
             await refused(guard, basic("ada", f"mistake {number}"))
@@ -198,7 +202,9 @@ def test_the_right_password_after_a_few_mistakes_gets_in_at_once(guard: Guard, w
     assert watch.pauses == []
 
 
-def test_who_is_known_is_never_held_up_and_neither_is_another_place(guard: Guard, watch: Watch) -> None:
+def test_who_is_known_is_never_held_up_and_neither_is_another_place(
+    guard: Authenticator, watch: Watch
+) -> None:
     async def steps() -> None:
         await guard.identify(basic("ada", "open sesame"), HERE)
         while (await refused(guard, basic("ada", f"guess {len(watch.pauses)} {watch.now_s}"))).wait_s is None:
@@ -212,7 +218,9 @@ def test_who_is_known_is_never_held_up_and_neither_is_another_place(guard: Guard
     run(steps)
 
 
-def test_a_place_that_is_held_up_does_not_learn_which_password_is_right(guard: Guard, watch: Watch) -> None:
+def test_a_place_that_is_held_up_does_not_learn_which_password_is_right(
+    guard: Authenticator, watch: Watch
+) -> None:
     async def steps() -> None:
         await guard.identify(basic("ada", "open sesame"), ELSEWHERE)
         while (await refused(guard, basic("ada", f"guess {watch.now_s}"))).wait_s is None:
@@ -226,7 +234,7 @@ def test_a_place_that_is_held_up_does_not_learn_which_password_is_right(guard: G
 
 
 def test_the_same_wrong_password_again_is_no_new_guess(
-    guard: Guard, watch: Watch, monkeypatch: pytest.MonkeyPatch
+    guard: Authenticator, watch: Watch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def steps() -> None:
         for _ in range(100):
@@ -239,7 +247,9 @@ def test_the_same_wrong_password_again_is_no_new_guess(
     assert watch.pauses == []
 
 
-def test_one_guess_from_many_places_is_checked_once(guard: Guard, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_guess_from_many_places_is_checked_once(
+    guard: Authenticator, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def steps() -> None:
         header = basic("ada", "123456")
         await asyncio.gather(*(refused(guard, header, f"192.0.2.{number}") for number in range(100)))
@@ -252,7 +262,7 @@ def test_one_guess_from_many_places_is_checked_once(guard: Guard, monkeypatch: p
     assert not guard._guesses._wrong_now
 
 
-def test_a_client_that_goes_away_has_guessed_all_the_same(guard: Guard, watch: Watch) -> None:
+def test_a_client_that_goes_away_has_guessed_all_the_same(guard: Authenticator, watch: Watch) -> None:
     async def steps() -> None:
         for number in range(FREE_COUNT):
             guess = asyncio.create_task(guard.identify(basic("ada", f"guess {number}"), HERE))
@@ -267,7 +277,7 @@ def test_a_client_that_goes_away_has_guessed_all_the_same(guard: Guard, watch: W
 
 
 def test_too_many_guesses_at_a_time_are_told_to_come_again(
-    guard: Guard, monkeypatch: pytest.MonkeyPatch
+    guard: Authenticator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(guesses, "WAITING_MAX", 3)
 
@@ -292,7 +302,7 @@ async def until(claim: Callable[[], object]) -> None:
             await asyncio.sleep(0.001)
 
 
-def keeping(guard: Guard, steps: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def keeping(guard: Authenticator, steps: Callable[[], Coroutine[Any, Any, None]]) -> None:
     async def kept() -> None:
         task = asyncio.create_task(guard.keep_current())
         try:
@@ -304,7 +314,7 @@ def keeping(guard: Guard, steps: Callable[[], Coroutine[Any, Any, None]]) -> Non
 
 
 def test_other_accounts_come_into_force_with_one_event_that_names_them(
-    guard: Guard, watch: Watch, path: Path
+    guard: Authenticator, watch: Watch, path: Path
 ) -> None:
     changed: list[int] = []
     guard.on_change(lambda: changed.append(guard.account_count))
@@ -312,14 +322,14 @@ def test_other_accounts_come_into_force_with_one_event_that_names_them(
     async def steps() -> None:
         ada = await guard.identify(basic("ada", "open sesame"), HERE)
         ci = await guard.identify("Bearer secret-token", HERE)
-        assert guard.may(ada, Right(Act.WRITE, "app/x"))
-        assert guard.may(ci, Right(Act.OPERATE))
+        assert guard.may(ada, Permission(Act.WRITE, "app/x"))
+        assert guard.may(ci, Permission(Act.OPERATE))
         lines = path.read_text().replace("write app/", "read app/").partition("account ci")[0]
         path.write_text(lines + "account eve\n")
         await until(lambda: changed)
-        assert not guard.may(ada, Right(Act.WRITE, "app/x"))
-        assert guard.may(ada, Right(Act.READ, "app/x"))
-        assert not guard.may(ci, Right(Act.OPERATE))
+        assert not guard.may(ada, Permission(Act.WRITE, "app/x"))
+        assert guard.may(ada, Permission(Act.READ, "app/x"))
+        assert not guard.may(ci, Permission(Act.OPERATE))
         assert guard.recognise("Bearer secret-token", HERE) is None
         known = guard.recognise(basic("ada", "open sesame"), HERE)
         assert known is not None, "the password is the same"
@@ -330,7 +340,7 @@ def test_other_accounts_come_into_force_with_one_event_that_names_them(
     assert watch.events == [("accounts-changed", {"added": "eve", "removed": "ci", "changed": "ada"})]
 
 
-def test_an_account_with_another_password_has_to_prove_itself_again(guard: Guard, path: Path) -> None:
+def test_an_account_with_another_password_has_to_prove_itself_again(guard: Authenticator, path: Path) -> None:
     changed: list[bool] = []
     guard.on_change(lambda: changed.append(True))
 
@@ -339,16 +349,18 @@ def test_an_account_with_another_password_has_to_prove_itself_again(guard: Guard
         await refused(guard, basic("ada", "another one"))
         write_accounts(path, ada=[password("another one"), "write app/"])
         await until(lambda: changed)
-        assert not guard.may(ada, Right(Act.READ, "app/x"))
+        assert not guard.may(ada, Permission(Act.READ, "app/x"))
         assert guard.recognise(basic("ada", "open sesame"), HERE) is None
-        assert guard.may(await guard.identify(basic("ada", "another one"), HERE), Right(Act.READ, "app/x"))
+        assert guard.may(
+            await guard.identify(basic("ada", "another one"), HERE), Permission(Act.READ, "app/x")
+        )
 
     keeping(guard, steps)
 
 
 @pytest.mark.parametrize("trouble", ["missing", "broken", "empty"])
 def test_a_file_that_cannot_be_used_leaves_the_last_accounts_in_force(
-    guard: Guard, watch: Watch, path: Path, trouble: str
+    guard: Authenticator, watch: Watch, path: Path, trouble: str
 ) -> None:
     good = path.read_text()
 
@@ -373,17 +385,17 @@ def test_a_file_that_cannot_be_used_leaves_the_last_accounts_in_force(
 
 @pytest.mark.parametrize("end", ["write ap", "write", "write a"])
 def test_a_file_that_is_cut_off_gives_no_more_rights_than_the_whole_one(
-    guard: Guard, watch: Watch, path: Path, end: str
+    guard: Authenticator, watch: Watch, path: Path, end: str
 ) -> None:
     async def steps() -> None:
         ada = await guard.identify(basic("ada", "open sesame"), HERE)
         half = path.read_text().partition("write app/")[0] + end
         path.write_text(half)
         await until(lambda: watch.events)
-        assert not guard.may(ada, Right(Act.WRITE, "apple"))
+        assert not guard.may(ada, Permission(Act.WRITE, "apple"))
         path.write_text(half + "\n")
         await until(lambda: len(watch.events) > 1)
-        assert guard.may(ada, Right(Act.WRITE, "apple")) == "apple".startswith(end[6:])
+        assert guard.may(ada, Permission(Act.WRITE, "apple")) == "apple".startswith(end[6:])
 
     keeping(guard, steps)
     (first, said), (second, _) = watch.events
@@ -393,7 +405,7 @@ def test_a_file_that_is_cut_off_gives_no_more_rights_than_the_whole_one(
 
 @pytest.mark.parametrize("end", ["write app/", "write app/x", "read other/", "# done", "  "])
 def test_a_last_line_without_an_end_is_otherwise_as_good_as_any(
-    guard: Guard, watch: Watch, path: Path, end: str
+    guard: Authenticator, watch: Watch, path: Path, end: str
 ) -> None:
     async def steps() -> None:
         path.write_text(f"account ada\n{password('another one')}\n{end}")
@@ -403,7 +415,7 @@ def test_a_last_line_without_an_end_is_otherwise_as_good_as_any(
     assert [name for name, _ in watch.events] == ["accounts-changed"]
 
 
-def test_a_hook_that_fails_does_not_end_the_watch(guard: Guard, path: Path) -> None:
+def test_a_hook_that_fails_does_not_end_the_watch(guard: Authenticator, path: Path) -> None:
     changed: list[int] = []
 
     def fail() -> None:
@@ -424,7 +436,7 @@ def test_a_start_without_a_valid_file_fails_with_the_command_that_mends_it(
     tmp_path: Path, watch: Watch
 ) -> None:
     with pytest.raises(AccountsError, match="kvgossip account add"):
-        Guard(tmp_path / "none", watch.report)
+        Authenticator(tmp_path / "none", watch.report)
     (tmp_path / "empty").write_text("# nobody yet\n")
     with pytest.raises(AccountsError, match="kvgossip account add"):
-        Guard(tmp_path / "empty", watch.report)
+        Authenticator(tmp_path / "empty", watch.report)

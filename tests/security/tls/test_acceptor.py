@@ -12,7 +12,7 @@ import pytest
 
 from kvgossip.runtime.event_loop import run
 from kvgossip.security.tls import acceptor as door_module
-from kvgossip.security.tls.acceptor import Door
+from kvgossip.security.tls.acceptor import TlsAcceptor
 from kvgossip.security.tls.certificate import Certificate, CertificateFiles
 from tests.security.certificates import write_certificate
 
@@ -38,8 +38,8 @@ class Exhausted(socket.socket):
 
 def opened(
     listening: socket.socket, certificate: Certificate, context: Callable[[], ssl.SSLContext] | None = None
-) -> Door:
-    return Door(
+) -> TlsAcceptor:
+    return TlsAcceptor(
         listening,
         Greeter,
         context=context or (lambda: certificate.server),

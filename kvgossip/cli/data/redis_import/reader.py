@@ -19,7 +19,7 @@ from kvgossip.cli.data.redis_import.report import Skipped
 from kvgossip.config import KEY_BYTES_MAX, STAMP_MS_MAX, VALUE_BYTES_MAX
 from kvgossip.errors import KeyNameError, LimitError
 from kvgossip.model.crdt.value import Value
-from kvgossip.model.ids import Key, Kind, kind_of, make_element, make_key, make_whole
+from kvgossip.model.ids import Key, Kind, kind_of, make_collection_key, make_element, make_key
 from kvgossip.service.keyspace.binary_names import escape_name
 
 SCAN_COUNT = 1_000
@@ -165,7 +165,7 @@ class Reader:
             return Skipped(f"{what} are not supported", name)
         kind, full_name = _KINDS[type_name], self._prefix + name
         try:
-            return _Source(name, (make_key if kind is Kind.KV else make_whole)(kind, full_name))
+            return _Source(name, (make_key if kind is Kind.KV else make_collection_key)(kind, full_name))
         except LimitError:
             subject = "with the prefix, the name" if self._prefix else "the name"
             return Skipped(f"{subject} is longer than {KEY_BYTES_MAX:,} bytes", name)
