@@ -44,7 +44,7 @@ from enum import StrEnum
 from kvgossip.model.ids import Address, ReplicaId
 from kvgossip.model.member import DATA_INCOMPLETE, STARTING, Member
 from kvgossip.node.interface.effect_queue import EffectQueue
-from kvgossip.node.lifecycle.bootstrap_source import META_BOOTSTRAP_SOURCE, BootstrapSource
+from kvgossip.node.membership.bootstrap_source import META_BOOTSTRAP_SOURCE, BootstrapSource
 from kvgossip.node.membership.cluster_check import ClusterCheck
 from kvgossip.node.write_path.group_commit import GroupCommit
 from kvgossip.protocol.anti_entropy.scheduler import AntiEntropy

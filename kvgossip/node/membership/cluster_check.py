@@ -33,7 +33,7 @@ from kvgossip.model.cluster_identity import ClusterIdentity, ClusterRecord
 from kvgossip.model.ids import Address, ReplicaId, StartNumber
 from kvgossip.model.member import DATA_INCOMPLETE
 from kvgossip.node.interface.effect_queue import EffectQueue
-from kvgossip.node.lifecycle.bootstrap_source import BootstrapSource
+from kvgossip.node.membership.bootstrap_source import BootstrapSource
 from kvgossip.node.membership.foreign_nodes import ForeignNodes
 from kvgossip.node.membership.seed_discovery import SeedSearch
 from kvgossip.node.write_path.group_commit import GroupCommit
